@@ -312,7 +312,7 @@ impl<B: Copy + Eq + Hash> Engine<B> {
         self.queue(sequence);
     }
 
-    /// Lets waiting requests run, as far as there is room.
+    /// Lets waiting requests run, as far as there is room for their whole prompts (vLLM's `scheduler_reserve_full_isl`).
     fn admit(&mut self, budget: &mut u32, work: &mut Work) {
         let mut at = 0;
         while at < self.waiting.len() && *budget > 0 && self.running.len() < self.limits.requests as usize {
@@ -324,7 +324,8 @@ impl<B: Copy + Eq + Hash> Engine<B> {
             let sources = reuse(&mut self.memory, sequence, self.limits.block_tokens);
             let tokens = sequence.missing().min(*budget);
             let reach = sequence.computed + tokens;
-            if !cover(&mut self.memory, sequence, self.limits.block_tokens, reach) {
+            let fits = sequence.missing().div_ceil(self.limits.block_tokens) as usize <= self.memory.room();
+            if !fits || !cover(&mut self.memory, sequence, self.limits.block_tokens, reach) {
                 self.memory.release(&sequence.named, sequence.unnamed);
                 sequence.named.clear();
                 (sequence.unnamed, sequence.computed) = (0, 0);

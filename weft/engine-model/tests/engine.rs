@@ -103,12 +103,24 @@ fn a_full_memory_sends_the_last_request_back_to_the_queue() {
 }
 
 #[test]
+fn a_prompt_is_not_begun_until_all_of_it_fits() {
+    let mut engine = Engine::new(SPEEDS, Limits { blocks: 30, ..LIMITS });
+    engine.add(request(1, 90, 10, &[]));
+    engine.add(request(2, 250, 1, &[]));
+    while engine.waiting() > 0 {
+        engine.begin(1).unwrap();
+        assert_eq!(engine.running(), 1);
+        engine.end();
+    }
+}
+
+#[test]
 fn what_a_request_computes_again_was_not_cached_for_it() {
     let limits = Limits { blocks: 30, ..LIMITS };
     let mut engine = Engine::new(SPEEDS, limits);
-    engine.add(request(1, 100, 30, &[]));
-    // It is sent back in the middle of its prompt, and finds the first half when it runs again.
-    engine.add(request(2, 195, 1, &(0..19).collect::<Vec<_>>()));
+    engine.add(request(1, 99, 30, &[]));
+    // Its prompt fits until the first answer needs a block. It finds the first half when it runs again.
+    engine.add(request(2, 200, 1, &(0..20).collect::<Vec<_>>()));
     let mut first = None;
     let mut was_sent_back = false;
     while engine.begin(1).is_some() {
