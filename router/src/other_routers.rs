@@ -5,6 +5,7 @@
 //! Each router only knows its own requests, and without this, all of them would take the same endpoint for idle. It is
 //! best effort: a router that does not answer is left out, and nothing waits for it.
 
+mod methods;
 mod without_metadata;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,91 +13,23 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
 use tokio::net::lookup_host;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{info, warn};
-use weft_policy::{ComingPrompt, Load, Pace, PauseEvent};
+use weft_policy::{Load, Pace};
 use weft_service::run::chain;
 use weft_transport::{Fabric, Routes, Target};
-use weft_types::{EndpointId, Role, control_message, methods};
+use weft_types::{EndpointId, Role};
 
+use self::methods::{
+    ComingPrompts, ComingRequest, ComingResponse, InFlight, InFlightRequest, Loads, LoadsResponse, Paces, PacesRequest,
+    PacesResponse, PauseEvents, PausesRequest, PausesResponse,
+};
 use self::without_metadata::AdminLink;
 pub(crate) use self::without_metadata::page;
 use crate::gateway::Gateway;
 use crate::server::settled;
-
-// Method numbers 80 to 89 are for routers.
-methods! {
-    /// Tells what a router has in flight. For routers.
-    InFlight = 80, "in_flight": InFlightRequest => InFlightResponse;
-    /// Tells how fast the answers come that a router relays. For routers. The release of commit 88fda913 refuses it.
-    Paces = 81, "paces": PacesRequest => PacesResponse;
-    /// Tells which sessions began to pause at a router, or went on there. For routers. The release of commit 88fda913
-    /// refuses it.
-    PauseEvents = 82, "pauses": PausesRequest => PausesResponse;
-    /// Tells which long prompts a router has sent to endpoints that have yet to compute them. For routers. The release of
-    /// commit 88fda913 refuses it.
-    ComingPrompts = 83, "coming": ComingRequest => ComingResponse;
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct InFlightRequest {}
-
-/// What a router has in flight, by endpoint.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-struct InFlightResponse {
-    loads: Vec<(EndpointId, Load)>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct PacesRequest {}
-
-/// What a router has observed at each endpoint.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-struct PacesResponse {
-    paces: Vec<(EndpointId, Pace)>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct PausesRequest {
-    /// Number with which the last answer ended; at first 0.
-    after: u64,
-}
-
-/// What happened since.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct PausesResponse {
-    events: Vec<PauseEvent>,
-    /// Number to ask with next.
-    next: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct ComingRequest {
-    /// Number with which the last answer ended; at first 0.
-    after: u64,
-}
-
-/// What was sent since, as far as it still waits.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-struct ComingResponse {
-    prompts: Vec<ComingPrompt>,
-    /// Number to ask with next.
-    next: u64,
-}
-
-control_message!(
-    InFlightRequest,
-    InFlightResponse,
-    PacesRequest,
-    PacesResponse,
-    PausesRequest,
-    PausesResponse,
-    ComingRequest,
-    ComingResponse
-);
 
 /// Polling interval: few requests come in between, and a handful of routers cost a thousandth of a core.
 const EVERY: Duration = Duration::from_millis(100);
@@ -114,13 +47,18 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 pub(crate) fn follow(fabric: Option<Fabric>, names: &[String], gateway: &Arc<Gateway>, stop: &CancellationToken) {
     if let Some(fabric) = &fabric {
         let loads = Arc::clone(&gateway.fleet);
+        let in_flight = Arc::clone(&gateway.fleet);
         let paces = Arc::clone(&gateway.fleet);
         let coming = Arc::clone(&gateway.fleet);
         let prompts = Arc::clone(&gateway.prompts);
         let routes = Routes::new()
-            .rpc::<InFlight, _, _>(&[Role::Router], move |_, _| {
+            .rpc::<Loads, _, _>(&[Role::Router], move |_, _| {
                 let loads = loads.lock().loads(Instant::now());
-                async move { Ok(InFlightResponse { loads }) }
+                async move { Ok(LoadsResponse { loads }) }
+            })
+            .rpc::<InFlight, _, _>(&[Role::Router], move |_, _| {
+                let loads = in_flight.lock().loads(Instant::now());
+                async move { Ok(LoadsResponse { loads }.into()) }
             })
             .rpc::<Paces, _, _>(&[Role::Router], move |_, _| {
                 let paces = paces.lock().paces(Instant::now());
@@ -234,7 +172,10 @@ impl Link {
                 return answer.unwrap_or_else(|late| Err(late.to_string()));
             }
         };
-        let answer = fabric.call::<InFlight>(target, &InFlightRequest {}, WITHIN).await;
+        let answer = match fabric.call::<Loads>(target, &InFlightRequest {}, WITHIN).await {
+            Err(_) => fabric.call::<InFlight>(target, &InFlightRequest {}, WITHIN).await.map(LoadsResponse::from),
+            told => told,
+        };
         let loads = answer.map_err(|error| chain(&error))?.loads;
         let mut told = Told { loads, coming: None, paces: None, pauses: None };
         // An older release refuses all that follows. It is left out then, as if nothing were known.

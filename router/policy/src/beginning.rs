@@ -33,14 +33,40 @@ impl Beginning {
         &self.chunks
     }
 
+    /// Fingerprint of so many leading tokens, and of its space. `None` if that is less than a chunk, or more than it has.
+    pub(crate) fn prefix(&self, tokens: u32) -> Option<u64> {
+        let last = tokens.checked_div(self.chunk_tokens)?.checked_sub(1)?;
+        Some(self.chunks.get(last as usize)? ^ self.space)
+    }
+
+    /// Whether it comes first if prompts are sorted by their spaces, and then like words in a dictionary.
+    pub(crate) fn is_before(&self, other: &Self) -> bool {
+        let common = self.common(other, 0);
+        (self.space, self.chunks.get(common)) < (other.space, other.chunks.get(common))
+    }
+
     /// Most leading tokens that the prompt shares with any one of the `others`.
     pub(crate) fn shared_tokens<'a>(&self, others: impl Iterator<Item = &'a Self>) -> u32 {
-        // A prompt that shares no more than the best one so far costs a single comparison.
-        let shared = others.filter(|other| other.space == self.space).fold(0, |most, other| {
-            let further = self.chunks.iter().skip(most).zip(other.chunks.iter().skip(most));
-            most + further.take_while(|(ours, theirs)| ours == theirs).count()
-        });
+        let shared = others.filter(|other| other.space == self.space).fold(0, |most, other| self.common(other, most));
         u32::try_from(shared).unwrap_or(u32::MAX).saturating_mul(self.chunk_tokens)
+    }
+
+    /// Leading chunks that both have, but at least `least`. If they have no more, that takes a single comparison.
+    fn common(&self, other: &Self, least: usize) -> usize {
+        let mut end = self.chunks.len().min(other.chunks.len());
+        if least >= end || self.chunks[least] != other.chunks[least] {
+            return least;
+        }
+        let mut common = least + 1;
+        while common < end {
+            let middle = common.midpoint(end);
+            if self.chunks[middle] == other.chunks[middle] {
+                common = middle + 1;
+            } else {
+                end = middle;
+            }
+        }
+        common
     }
 }
 

@@ -96,6 +96,8 @@ pub struct Terms {
     pub computed_tokens: u32,
     /// Seconds until the prefills that were routed there earlier are done, and until there is room for the request.
     pub wait_seconds: f64,
+    /// Seconds of these until there is room: a place among the running requests, and KV memory.
+    pub room_seconds: f64,
     /// Seconds until the loads are done, including the queues of both links.
     pub fetch_seconds: f64,
     /// Seconds to load the adapter, times the likelihood that it has to be loaded.
@@ -106,6 +108,10 @@ pub struct Terms {
     pub answer_seconds: f64,
     /// Seconds by which the request delays others there, added up.
     pub others_seconds: f64,
+    /// Cost of the request's waiting for room, and of what it evicts.
+    pub full_seconds: f64,
+    /// Part of the cost that later requests with the same prefix bear: they need not compute it there.
+    pub shared_seconds: f64,
     /// Total cost: as defined in the crate's documentation, with [`Considered::avoided_seconds`].
     pub cost_seconds: f64,
 }

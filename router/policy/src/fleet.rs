@@ -6,6 +6,7 @@
 mod decide;
 mod endpoint;
 mod hand_over;
+mod prefixes;
 mod room;
 mod running;
 mod waiting;
@@ -23,6 +24,7 @@ use crate::coming::Coming;
 use crate::lengths::Lengths;
 use crate::links::Links;
 use crate::other_routers::OtherRouters;
+use crate::popular::Popular;
 use crate::{ComingPrompt, Load, Pace, Policy, Priors, Terms, Ticket};
 
 /// All endpoints of one router, with the requests routed to them. Time is always passed in by the caller.
@@ -37,6 +39,7 @@ pub struct Fleet {
     other_routers: OtherRouters,
     coming: Coming,
     lengths: Lengths,
+    popular: Popular,
 }
 
 /// An endpoint, as shown to operators.
@@ -72,6 +75,10 @@ struct Routed {
     links_free: bool,
     /// Requests of other routers were ahead of it, so that the duration of its own prefill is unknown.
     behind_others: bool,
+    /// It may have waited for room, which says nothing about the endpoint's speed.
+    may_block: bool,
+    /// Tokens of context that ran there, with its own.
+    context_tokens: f64,
     /// Measurement from its first token, if the endpoint's speed is learnt only when the request ends: until then, the
     /// engine may report how many tokens it computed.
     prefill: Option<Prefill>,
@@ -102,6 +109,7 @@ impl Fleet {
             other_routers: OtherRouters::default(),
             coming: Coming::default(),
             lengths: Lengths::default(),
+            popular: Popular::default(),
         }
     }
 
@@ -147,9 +155,7 @@ impl Fleet {
         if routed.streamed {
             endpoint.generated(now, ticket, tokens);
         } else {
-            let whole = now.saturating_duration_since(routed.routed);
-            let ttft = Duration::try_from_secs_f64(routed.terms.ttft_seconds()).unwrap_or(whole);
-            endpoint.generated_at_once(now, tokens, whole, ttft);
+            endpoint.generated_at_once(now, tokens, routed, self.lengths.expected(routed.space));
         }
     }
 

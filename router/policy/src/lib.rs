@@ -71,6 +71,7 @@ mod lengths;
 mod links;
 mod other_routers;
 mod pauses;
+mod popular;
 mod rate;
 mod score;
 mod step;

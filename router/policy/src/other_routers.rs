@@ -30,6 +30,10 @@ pub struct Load {
     pub least_wait_seconds: f64,
     /// Adapter of the last request that was sent there; `None` if it was for the base model.
     pub adapter: Option<u64>,
+    /// Tokens for which the requests need KV memory, without a prefix that all of them have: other routers' requests are
+    /// likely to have it, too. 0 if the router does not say.
+    #[serde(default)]
+    pub held_tokens: u64,
 }
 
 /// Last reports of the other routers.
@@ -99,6 +103,7 @@ impl OtherRouters {
             let Some(load) = report.of.get(endpoint) else { continue };
             sum.in_flight = sum.in_flight.saturating_add(load.in_flight);
             sum.waiting = sum.waiting.saturating_add(load.waiting);
+            sum.held_tokens = sum.held_tokens.saturating_add(load.held_tokens);
             let left = |seconds: f64| (seconds - age.as_secs_f64()).max(0.0);
             sum.wait_seconds += left(load.wait_seconds);
             sum.least_wait_seconds += left(load.least_wait_seconds);
@@ -117,12 +122,26 @@ mod tests {
         let (mut others, start): (_, Instant) = (OtherRouters::default(), Instant::now());
         let e1 = "e1".parse::<EndpointId>().unwrap();
         let at = |seconds| start + Duration::from_secs_f64(seconds);
-        let load = Load { in_flight: 3, waiting: 2, wait_seconds: 0.5, least_wait_seconds: 0.375, adapter: None };
+        let load = Load {
+            in_flight: 3,
+            waiting: 2,
+            wait_seconds: 0.5,
+            least_wait_seconds: 0.375,
+            adapter: None,
+            held_tokens: 700,
+        };
         others.update(start, 0, vec![(e1.clone(), load)]);
         others.update(start, 1, vec![(e1.clone(), load)]);
         assert_eq!(others.load(start, &"e2".parse().unwrap()), Load::default());
         let both = others.load(at(0.25), &e1);
-        let sum = Load { in_flight: 6, waiting: 4, wait_seconds: 0.5, least_wait_seconds: 0.25, adapter: None };
+        let sum = Load {
+            in_flight: 6,
+            waiting: 4,
+            wait_seconds: 0.5,
+            least_wait_seconds: 0.25,
+            adapter: None,
+            held_tokens: 1400,
+        };
         assert_eq!(both, sum);
         others.update(at(0.25), 1, Vec::new());
         assert_eq!(others.load(at(0.25), &e1).in_flight, 3, "it has nothing there now");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::step::Step;
+use crate::step::{EQUAL, Step};
 
 /// Tokens per second, as the ratio of two decaying sums, so that a long prompt weighs more than a short one.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -39,6 +39,10 @@ pub struct Priors {
     /// Default 150: reading the weights takes as long as computing 150 to 250 tokens on common GPUs.
     #[serde(skip)]
     pub step_tokens: f64,
+    /// Context beside which a token takes twice as long to compute, in tokens: attention then needs as many FLOPs as the
+    /// weights. Default 32,768: 2 · parameters / (4 · layers · width) is 31,000 for Llama 3.1 8B, and 54,000 for 70B.
+    #[serde(skip)]
+    pub attention_tokens: f64,
     /// Time that every load from a node takes in addition to its tokens, in milliseconds. Default 2.
     #[serde(skip)]
     pub load_start_ms: f64,
@@ -48,6 +52,12 @@ pub struct Priors {
 }
 
 impl Priors {
+    /// Work to compute the last tokens of a prompt, as the number of tokens without any context that take as long.
+    pub(crate) fn work(&self, prompt_tokens: u32, computed_tokens: u32) -> u32 {
+        let context = f64::from(prompt_tokens) - f64::from(computed_tokens) / 2.0;
+        (f64::from(computed_tokens) * (1.0 + context.max(0.0) / self.attention_tokens)) as u32
+    }
+
     pub(crate) fn step(&self) -> Step {
         Step::assumed(self.step_tokens / self.prefill_tokens_per_second.max(1.0))
     }
@@ -60,6 +70,7 @@ impl Default for Priors {
             local_tokens_per_second: 100_000.0,
             peer_tokens_per_second: 15_000.0,
             step_tokens: 150.0,
+            attention_tokens: 32_768.0,
             load_start_ms: 2.0,
             learn: true,
         }
@@ -105,8 +116,6 @@ impl Rate {
     const PRIOR_TOKENS: f64 = 2048.0;
     /// Weight that earlier observations keep when a new one is added: the last 20 make up seven eighths.
     const KEPT: f64 = 0.9;
-    /// Endpoints whose speeds differ by less count as equal, so that requests go where their prefixes are.
-    const EQUAL: f64 = 0.05;
     /// Observations with fewer tokens are ignored: timing errors would dominate them.
     const TOKENS_MIN: u32 = 128;
     /// An observation counts as at most this many times faster than the current rate. One wrong prediction of where a
@@ -143,7 +152,7 @@ impl Rate {
     /// as fast counts as equal.
     pub(crate) fn among(self, common: f64, prior: f64) -> Self {
         let own = Self { seconds: self.seconds - self.believed * (1.0 / prior - 1.0 / common), ..self };
-        let is_equal = (own.tokens_per_second() / common - 1.0).abs() < Self::EQUAL;
+        let is_equal = (own.tokens_per_second() / common - 1.0).abs() < EQUAL;
         if is_equal { Self::prior(common) } else { own }
     }
 

@@ -2,7 +2,22 @@
 
 use crate::rate::{Rate, Rates};
 use crate::step::Step;
-use crate::{Overlap, Source, Terms};
+use crate::{Overlap, Priors, Source, Terms};
+
+/// What is expected of a request, whichever endpoint it goes to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outlook {
+    /// Tokens of the prompt.
+    pub(crate) tokens: u32,
+    /// Expected tokens of the answer.
+    pub(crate) length: f64,
+    /// Least time for the answer, divided by the least time for its first token.
+    pub(crate) haste: f64,
+    /// Leading tokens that the prompt has in common with a request in flight, at any endpoint.
+    pub(crate) prefix_tokens: u32,
+    /// Later requests with that prefix that an endpoint can expect.
+    pub(crate) followers: f64,
+}
 
 /// What determines the cost of a request at an endpoint, apart from the request itself.
 #[derive(Clone, Copy, Debug)]
@@ -17,37 +32,48 @@ pub(crate) struct Standing {
     pub(crate) waiting: f64,
     /// Tokens of context that run there.
     pub(crate) context_tokens: f64,
-    /// Expected tokens of the answer.
-    pub(crate) length: f64,
-    /// Seconds until a request that is sent there now would have its turn.
+    /// Seconds until a request that is sent there now would have its turn, if there is room for it.
     pub(crate) wait: f64,
+    pub(crate) crowding: Crowding,
     /// Seconds for loading the request's adapter.
     pub(crate) adapter_seconds: f64,
     /// Seconds until both links of the best fetch are free.
     pub(crate) links: f64,
     /// Weight of a token that is copied to the endpoint's node, relative to computing one.
     pub(crate) copies: f64,
-    /// Tokens for which KV memory will be in use there when the request has its turn, without its own.
-    pub(crate) held_tokens: f64,
-    /// Those with which the endpoint was full lately; `None` if it was not.
-    pub(crate) full_tokens: Option<f64>,
+}
+
+/// How full an endpoint would be with the request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Crowding {
+    /// Tokens that need KV memory there, relative to those that fit.
+    pub(crate) fill: f64,
+    /// Time until there is room for the request, relative to the duration of an answer.
+    pub(crate) answers: f64,
+    /// The request may have to wait for room, for all that the router knows.
+    pub(crate) may_block: bool,
 }
 
 /// Weight of a second until the first token, when nobody can read yet, in that of a second until the last one. It
 /// includes that the last token comes later, too.
-const FIRST_TOKEN: f64 = 4.0;
+const FIRST_TOKEN: f64 = 8.0;
 
 /// Requests that will wait behind a prompt, for each one that waits now: a queue that has formed is likely to grow.
-/// Weights from 2 to 8 make little difference.
-const BEHIND: f64 = 4.0;
+const BEHIND: f64 = 2.0;
 
-/// Weight of a token that is computed while memory is short, relative to the time that it takes.
-const EVICTS: f64 = 32.0;
+/// Weight of a token that is computed while memory is just full, relative to the time that it takes.
+const EVICTS: f64 = 64.0;
+
+/// Beyond this fill, all endpoints are overloaded, and differences say little.
+const FILL_MAX: f64 = 2.0;
+
+/// Most weight of a second without room. First tokens that come at once must not make everything else irrelevant.
+const HASTE_MAX: f64 = 100.0;
 
 /// Terms of the cheapest source for this endpoint.
-pub(crate) fn score(tokens: u32, standing: &Standing, load_start: f64) -> Terms {
+pub(crate) fn score(outlook: &Outlook, standing: &Standing, priors: &Priors) -> Terms {
     let [nothing, loads @ ..] = Source::ALL;
-    let cost = |source| cost(tokens, standing, source, load_start);
+    let cost = |source| cost(outlook, standing, source, priors);
     let nothing = cost(nothing);
     let overlap = &standing.overlap;
     // At most endpoints there is nothing to load.
@@ -58,9 +84,9 @@ pub(crate) fn score(tokens: u32, standing: &Standing, load_start: f64) -> Terms 
     loads.fold(nothing, |best, next| if next.cost_seconds < best.cost_seconds { next } else { best })
 }
 
-/// `load_start`: seconds that every load takes in addition to its tokens.
-fn cost(tokens: u32, standing: &Standing, source: Source, load_start: f64) -> Terms {
-    let Standing { overlap, rates, step, wait, adapter_seconds, links, .. } = standing;
+fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors) -> Terms {
+    let Outlook { tokens, length, haste, prefix_tokens, followers } = *outlook;
+    let Standing { overlap, rates, step, in_flight, context_tokens, crowding, adapter_seconds, links, .. } = standing;
     // The last token is always computed, even if it is cached.
     let device = overlap.device_tokens.min(tokens.saturating_sub(1));
     let local = overlap.local_tokens.clamp(device, tokens.max(device));
@@ -72,47 +98,47 @@ fn cost(tokens: u32, standing: &Standing, source: Source, load_start: f64) -> Te
     };
     let load = |tokens, queue: f64, rate: &Rate| match tokens {
         0 => 0.0,
-        tokens => queue + load_start + rate.seconds_for(tokens),
+        tokens => queue + priors.load_start_ms / 1e3 + rate.seconds_for(tokens),
     };
-    let computed_tokens = tokens.saturating_sub(device + local_tokens + peer_tokens).max(1);
+    let cached = device + local_tokens + peer_tokens;
+    let computed_tokens = tokens.saturating_sub(cached).max(1);
     // The two loads use different links, so they run at the same time.
     let fetch_seconds = load(local_tokens, 0.0, &rates.local).max(load(peer_tokens, *links, &rates.peer));
-    let computing_seconds = rates.prefill.seconds_for(computed_tokens);
+    let computing_seconds = rates.prefill.seconds_for(priors.work(tokens, computed_tokens));
     // The prompt is computed in a step, which takes its time in any case.
-    let prefill_seconds = step.seconds(standing.context_tokens) + adapter_seconds + computing_seconds;
+    let prefill_seconds = step.seconds(*context_tokens) + adapter_seconds + computing_seconds;
+    let room_seconds = crowding.answers * length * step.seconds(*context_tokens);
+    let wait_seconds = standing.wait + room_seconds;
 
-    let answer_seconds = standing.length * step.seconds(standing.context_tokens + f64::from(tokens));
-    // Its steps take longer for all others, because they read its context, too. One more request is counted for those
-    // that come while the prompt is computed.
-    let reading_seconds = standing.length * step.each * f64::from(tokens);
-    let others_seconds = (standing.in_flight + BEHIND * FIRST_TOKEN * standing.waiting + 1.0) * prefill_seconds
-        + standing.in_flight * reading_seconds;
+    let answer_seconds = length * step.seconds(context_tokens + f64::from(tokens));
+    // One more request is counted for those that come while the prompt is computed.
+    let delayed = in_flight + 1.0 + BEHIND * FIRST_TOKEN * standing.waiting;
+    // Steps take longer for all others, because they read its context, too.
+    let others_seconds = delayed * prefill_seconds + in_flight * length * step.each * f64::from(tokens);
+    let full_seconds =
+        haste.min(HASTE_MAX) * room_seconds + EVICTS * crowding.fill.min(FILL_MAX).powi(4) * computing_seconds;
+    // Where memory is short, the prefix may be gone before its followers come.
+    let followers = followers * (1.0 - crowding.fill).max(0.0).powi(3);
+    let prefix_seconds = rates.prefill.seconds_for(priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached)));
+    let shared_seconds = followers / (followers + 1.0) * (FIRST_TOKEN + delayed) * prefix_seconds;
+    let copies_seconds = standing.copies * rates.prefill.seconds_for(overlap.copied_tokens());
+    let first_seconds = wait_seconds.max(fetch_seconds) + prefill_seconds;
     Terms {
         source,
         local_tokens,
         peer_tokens,
         computed_tokens,
-        wait_seconds: *wait,
+        wait_seconds,
+        room_seconds,
         fetch_seconds,
         adapter_seconds: *adapter_seconds,
         prefill_seconds,
         answer_seconds,
         others_seconds,
-        cost_seconds: FIRST_TOKEN * (wait.max(fetch_seconds) + prefill_seconds)
-            + answer_seconds
-            + others_seconds
-            + EVICTS * standing.shortage(computed_tokens) * computing_seconds
-            + standing.copies * rates.prefill.seconds_for(overlap.copied_tokens()),
-    }
-}
-
-impl Standing {
-    /// How short memory is there with these tokens: 0 if the endpoint was not full lately, 1 if it is just full.
-    fn shortage(&self, new_tokens: u32) -> f64 {
-        /// Beyond this, all endpoints are overloaded, and differences say little.
-        const MOST: f64 = 2.0;
-        let full = |full: f64| ((self.held_tokens + f64::from(new_tokens)) / full.max(1.0)).min(MOST).powi(4);
-        self.full_tokens.map_or(0.0, full)
+        full_seconds,
+        shared_seconds,
+        cost_seconds: FIRST_TOKEN * first_seconds + answer_seconds + others_seconds + full_seconds - shared_seconds
+            + copies_seconds,
     }
 }
 
@@ -124,35 +150,30 @@ mod tests {
     /// steps take no time.
     fn standing(overlap: Overlap, wait: f64) -> Standing {
         let rates = Rates { prefill: Rate::prior(1e3), local: Rate::prior(1e4), peer: Rate::prior(2e3) };
-        let step = Step { empty: 0.0, each: 0.0 };
-        let in_flight = 0.0;
-        let context_tokens = 0.0;
-        let length = 100.0;
-        let adapter_seconds = 0.0;
-        let links = 0.0;
-        let copies = 0.0;
-        let waiting = 0.0;
-        let held_tokens = 0.0;
-        let full_tokens = None;
         Standing {
             overlap,
             rates,
-            step,
-            in_flight,
-            waiting,
-            context_tokens,
-            length,
+            step: Step { empty: 0.0, each: 0.0 },
+            in_flight: 0.0,
+            waiting: 0.0,
+            context_tokens: 0.0,
             wait,
-            adapter_seconds,
-            links,
-            copies,
-            held_tokens,
-            full_tokens,
+            crowding: Crowding::default(),
+            adapter_seconds: 0.0,
+            links: 0.0,
+            copies: 0.0,
         }
     }
 
+    const OUTLOOK: Outlook = Outlook { tokens: 4_000, length: 100.0, haste: 20.0, prefix_tokens: 0, followers: 0.0 };
+
+    /// Loads begin at once, and all tokens of a prompt take equally long.
+    fn priors() -> Priors {
+        Priors { load_start_ms: 0.0, attention_tokens: f64::INFINITY, ..Priors::default() }
+    }
+
     fn terms(standing: &Standing) -> Terms {
-        score(4_000, standing, 0.0)
+        score(&OUTLOOK, standing, &priors())
     }
 
     #[test]
@@ -160,7 +181,7 @@ mod tests {
         let terms = terms(&standing(Overlap::default(), 0.5));
         assert_eq!((terms.source, terms.computed_tokens), (Source::Nothing, 4_000));
         assert_eq!((terms.ttft_seconds(), terms.others_seconds), (0.5 + 4.0, 4.0));
-        assert_eq!(terms.cost_seconds, 4.0 * 4.5 + 4.0);
+        assert_eq!(terms.cost_seconds, 8.0 * 4.5 + 4.0);
     }
 
     #[test]
@@ -182,7 +203,7 @@ mod tests {
         };
         assert_eq!(source(0.0, 0.0), Source::Nothing);
         assert_eq!(source(3.0, 0.0), Source::Peer, "the queue hides it");
-        assert_eq!(source(0.0, 3.0), Source::Peer, "three requests would wait for this prefill");
+        assert_eq!(source(0.0, 6.0), Source::Peer, "six requests would wait for this prefill");
     }
 
     #[test]
@@ -210,15 +231,47 @@ mod tests {
 
     #[test]
     fn a_prompt_costs_more_where_memory_is_short_unless_it_is_cached() {
-        let cost = |held_tokens, device_tokens| {
+        let cost = |fill, device_tokens| {
             let overlap = Overlap { device_tokens, ..Overlap::default() };
-            terms(&Standing { held_tokens, full_tokens: Some(40_000.0), ..standing(overlap, 0.0) }).cost_seconds
+            terms(&Standing { crowding: Crowding { fill, ..Crowding::default() }, ..standing(overlap, 0.0) })
+                .cost_seconds
         };
-        let alone = terms(&standing(Overlap::default(), 0.0)).cost_seconds;
-        assert!((cost(0.0, 0) - alone) / alone < 1e-3, "there is room");
-        assert!((cost(36_000.0, 0) - alone - 32.0 * 4.0).abs() < 1e-9, "4 s of computing fill it");
-        assert_eq!(cost(1e6, 0), cost(2e6, 0));
-        assert!(cost(36_000.0, 3_999) < 1.0);
+        assert!(cost(0.1, 0) / cost(0.0, 0) < 1.001, "there is room");
+        assert_eq!(cost(1.0, 0) - cost(0.0, 0), 64.0 * 4.0, "4 s of computing fill it");
+        assert_eq!(cost(3.0, 0), cost(4.0, 0));
+        assert!(cost(1.0, 3_999) < 1.0);
+    }
+
+    #[test]
+    fn a_wait_for_room_costs_more_than_one_for_prompts() {
+        let idle = Standing { step: Step { empty: 0.05, each: 0.0 }, ..standing(Overlap::default(), 0.0) };
+        let for_prompts = terms(&Standing { wait: 2.5, ..idle });
+        let for_room = terms(&Standing { crowding: Crowding { answers: 0.5, ..Crowding::default() }, ..idle });
+        assert_eq!((for_room.room_seconds, for_room.ttft_seconds()), (2.5, for_prompts.ttft_seconds()));
+        assert!((for_room.cost_seconds - for_prompts.cost_seconds - 20.0 * 2.5).abs() < 1e-9);
+    }
+
+    #[test]
+    fn followers_share_the_cost_of_a_prefix_unless_memory_is_full() {
+        let terms = |followers, fill, device_tokens| {
+            let idle = standing(Overlap { device_tokens, ..Overlap::default() }, 0.0);
+            let standing = Standing { crowding: Crowding { fill, ..Crowding::default() }, ..idle };
+            score(&Outlook { prefix_tokens: 3_000, followers, ..OUTLOOK }, &standing, &priors())
+        };
+        let cached = terms(3.0, 0.0, 3_000).cost_seconds;
+        let [alone, one_of_four] = [0.0, 3.0].map(|followers| terms(followers, 0.0, 0));
+        assert_eq!(one_of_four.cost_seconds - cached, (alone.cost_seconds - cached) / 4.0);
+        assert_eq!(one_of_four.ttft_seconds(), 4.0, "the first token does not come any sooner");
+        assert_eq!(terms(3.0, 1.0, 0).shared_seconds, 0.0);
+    }
+
+    #[test]
+    fn tokens_take_longer_to_compute_behind_a_long_context() {
+        let seconds = |tokens: u32| {
+            let standing = standing(Overlap { device_tokens: tokens - 1_000, ..Overlap::default() }, 0.0);
+            score(&Outlook { tokens, ..OUTLOOK }, &standing, &Priors::default()).prefill_seconds
+        };
+        assert_eq!([seconds(1_000), seconds(32_768 + 500)], [1.015, 2.0]);
     }
 
     #[test]

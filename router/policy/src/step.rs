@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+/// Endpoints whose speeds differ by less count as equal. Measurements of equal ones scatter that much, and a router that
+/// believed them would load those endpoints unequally.
+pub(crate) const EQUAL: f64 = 0.2;
+
 /// Duration of a step, in seconds.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct Step {
@@ -57,8 +61,6 @@ impl Pace {
     const KEPT: f64 = 0.95;
     /// Observations that an assumption is worth.
     const ASSUMED: f64 = 2.0;
-    /// Endpoints whose speeds differ by less count as equal, so that requests go where their prefixes are.
-    const EQUAL: f64 = 0.05;
 
     /// Whether an answer has shown its pace lately.
     pub(crate) fn is_known(&self) -> bool {
@@ -151,7 +153,7 @@ impl Pace {
         let believed = Self::ASSUMED * self.weight / self.observations * common.empty;
         let expected = common.empty * self.weight + common.each * self.context;
         let factor = (self.seconds + believed) / (expected + believed);
-        if (factor - 1.0).abs() < Self::EQUAL { common } else { common.times(factor) }
+        if (factor - 1.0).abs() < EQUAL { common } else { common.times(factor) }
     }
 }
 

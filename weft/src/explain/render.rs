@@ -107,6 +107,8 @@ fn table(attempt: &Value) -> Table {
         "prefill",
         "answer",
         "others",
+        "full",
+        "shared",
         "cost",
     ]);
     let picked = std::iter::once(("picked", &attempt["picked"]));
@@ -131,6 +133,8 @@ fn table(attempt: &Value) -> Table {
             seconds(&terms["prefill_seconds"]) + if may_load_adapter(one) { "+" } else { "" },
             seconds(&terms["answer_seconds"]),
             seconds(&terms["others_seconds"]),
+            seconds(&terms["full_seconds"]),
+            seconds(&terms["shared_seconds"]),
             seconds(&terms["cost_seconds"]) + if is_avoided(one) { "!" } else { "" },
         ]);
     }

@@ -10,7 +10,7 @@ use super::endpoint::Endpoint;
 use super::{Fleet, Routed};
 use crate::holders::Holders;
 use crate::rate::{Rate, Rates};
-use crate::score::{Standing, score};
+use crate::score::{Crowding, Outlook, Standing, score};
 use crate::step::{Pace, Step};
 use crate::{Ask, Candidate, Considered, Decision, Overlap, Policy, Ticket};
 
@@ -18,6 +18,7 @@ use crate::{Ask, Candidate, Considered, Decision, Overlap, Policy, Ticket};
 pub(super) struct Weighed<'c, 'a> {
     pub(super) snapshots: Vec<Snapshot<'c, 'a>>,
     pub(super) considered: Vec<Considered>,
+    pub(super) outlook: Outlook,
 }
 
 /// State of an endpoint at the time of a decision.
@@ -34,15 +35,15 @@ pub(super) struct Snapshot<'c, 'a> {
     prompt_seconds: f64,
     /// Tokens of context that run there.
     context_tokens: f64,
-    /// Seconds until a request that came now would have its turn.
-    wait_seconds: f64,
+    /// Seconds that are left of the step that is under way.
+    step_seconds: f64,
     /// Whether requests of other routers wait there.
     others_wait: bool,
     /// Cost of copying a token to its node, relative to computing one.
     copies: f64,
-    /// As in [`Standing`].
-    held_tokens: f64,
-    full_tokens: Option<f64>,
+    crowding: Crowding,
+    /// Most leading tokens that the prompt has in common with a request there.
+    shared_tokens: u32,
     /// Seconds to load the request's adapter, times the likelihood that it has to be loaded.
     adapter_seconds: f64,
     /// Leading tokens of the prompt that earlier requests will have computed there by the request's turn.
@@ -75,8 +76,9 @@ impl Fleet {
         let usable = candidates.iter().filter(|candidate| candidate.usable);
         let has_others = usable.clone().any(|candidate| !candidate.prefills);
         let answering = usable.filter(|candidate| !(candidate.prefills && has_others));
-        let Weighed { snapshots, considered } = self.weigh(now, ask, answering);
+        let Weighed { snapshots, considered, outlook } = self.weigh(now, ask, answering);
         let picked = self.pick(&considered, near, dice)?;
+        self.popular.add(&ask.beginning, outlook.prefix_tokens);
         let ticket = self.book(now, ask, &considered[picked], &snapshots[picked]);
         Some(Decision::new(picked, considered, ticket))
     }
@@ -87,14 +89,15 @@ impl Fleet {
         ask: &Ask,
         candidates: impl Iterator<Item = &'c Candidate<'a>>,
     ) -> Weighed<'c, 'a> {
+        let length = self.lengths.expected(ask.beginning.space());
         // There may be thousands: a list that grows would be copied again and again.
         let mut snapshots = Vec::with_capacity(candidates.size_hint().1.unwrap_or(0));
-        snapshots.extend(candidates.map(|candidate| self.snapshot(now, ask, candidate)));
+        snapshots.extend(candidates.map(|candidate| self.snapshot(now, ask, length, candidate)));
         self.compare_speeds(&mut snapshots);
         if ask.adapter.is_some() {
             spread_adapters(&mut snapshots);
         }
-        let length = self.lengths.expected(ask.beginning.space());
+        let outlook = self.outlook(ask, length, &snapshots);
         let waiting_per_second = waiting_per_second(&snapshots);
         // Endpoints with the same model key share one slice of nodes. Its address stands for the key, so that each
         // slice is searched once and not for every endpoint.
@@ -103,15 +106,38 @@ impl Fleet {
             let nodes = snapshot.candidate.nodes;
             let search = || Holders::new(nodes, |node| self.links.sends_in(now, node));
             let holders = holders.entry(nodes.as_ptr()).or_insert_with(search);
-            self.consider(now, ask, snapshot, holders, length, waiting_per_second * snapshot.prompt_seconds)
+            self.consider(now, &outlook, snapshot, holders, waiting_per_second * snapshot.prompt_seconds)
         };
         let considered = snapshots.iter().map(consider).collect();
-        Weighed { snapshots, considered }
+        Weighed { snapshots, considered, outlook }
     }
 
-    fn snapshot<'c, 'a>(&mut self, now: Instant, ask: &Ask, candidate: &'c Candidate<'a>) -> Snapshot<'c, 'a> {
+    fn outlook(&self, ask: &Ask, length: f64, snapshots: &[Snapshot<'_, '_>]) -> Outlook {
+        let mut least_first = f64::INFINITY;
+        let mut least_step = f64::INFINITY;
+        let mut prefix_tokens = 0;
+        for snapshot in snapshots {
+            let step = snapshot.step.seconds(snapshot.context_tokens);
+            let wait = snapshot.prompt_seconds + snapshot.crowding.answers * length * step;
+            let computing =
+                snapshot.rates.prefill.seconds_for(ask.tokens.saturating_sub(snapshot.candidate.device_tokens));
+            least_first = least_first.min(wait + step + computing);
+            least_step = least_step.min(step);
+            prefix_tokens = prefix_tokens.max(snapshot.shared_tokens);
+        }
+        let haste = length * least_step / least_first.max(Self::TIE_SECONDS);
+        let followers = self.popular.followers(&ask.beginning, prefix_tokens) / snapshots.len() as f64;
+        Outlook { tokens: ask.tokens, length, haste, prefix_tokens, followers }
+    }
+
+    fn snapshot<'c, 'a>(
+        &mut self,
+        now: Instant,
+        ask: &Ask,
+        length: f64,
+        candidate: &'c Candidate<'a>,
+    ) -> Snapshot<'c, 'a> {
         let others = self.other_routers.load(now, &candidate.endpoint);
-        let length = self.lengths.expected(ask.beginning.space());
         let endpoint = self.endpoints.get_or_insert_with(&candidate.endpoint, || Endpoint::new(now, &self.priors));
         endpoint.room.set_memory(candidate.memory_tokens);
         endpoint.advance(now, others, &self.priors);
@@ -119,6 +145,7 @@ impl Fleet {
         let most = if candidate.reported { u32::MAX } else { candidate.device_tokens };
         let own_coming = endpoint.waiting.coming(&ask.beginning).min(most);
         let prompt_seconds = endpoint.waiting.seconds(now) + others.wait_seconds;
+        let shared_tokens = endpoint.prefixes.shared_tokens(ask);
         Snapshot {
             candidate,
             rates: endpoint.rates,
@@ -128,11 +155,11 @@ impl Fleet {
             waiting: endpoint.waiting.count().saturating_add(others.waiting),
             context_tokens: endpoint.context_tokens(ask.tokens.into()),
             prompt_seconds,
-            wait_seconds: prompt_seconds + endpoint.room_seconds(ask, length),
+            step_seconds: endpoint.rest_of_step(now),
             others_wait: others.waiting > 0,
             copies: endpoint.copies.weight(now, candidate.tier_tokens),
-            held_tokens: endpoint.held_tokens(ask),
-            full_tokens: endpoint.full_tokens(),
+            crowding: endpoint.crowding(ask.tokens - shared_tokens, length),
+            shared_tokens,
             adapter_seconds: ask.adapter.map_or(0.0, |adapter| endpoint.adapters.load_seconds(adapter)),
             coming_tokens: own_coming.max(self.coming.tokens(now, &candidate.endpoint, &ask.beginning)),
             keeps: endpoint.waiting.keeps(candidate.memory_tokens),
@@ -150,18 +177,18 @@ impl Fleet {
             snapshot.step = snapshot.pace.own(step);
             if let Some(endpoint) = self.endpoints.get_mut(&snapshot.candidate.endpoint) {
                 endpoint.step = snapshot.step;
+                endpoint.prefill = snapshot.rates.prefill;
             }
         }
     }
 
-    /// Cost of the request at an endpoint, if its answer gets as long as expected. `waiting`: as in [`Standing`].
+    /// Cost of the request at an endpoint. `waiting`: as in [`Standing`].
     fn consider(
         &self,
         now: Instant,
-        ask: &Ask,
+        outlook: &Outlook,
         snapshot: &Snapshot<'_, '_>,
         holders: &Holders<'_>,
-        length: f64,
         waiting: f64,
     ) -> Considered {
         let Snapshot { candidate, rates, coming_tokens, keeps, .. } = snapshot;
@@ -179,15 +206,13 @@ impl Fleet {
             in_flight: snapshot.in_flight.into(),
             waiting,
             context_tokens: snapshot.context_tokens,
-            length,
-            wait: snapshot.wait_seconds,
+            wait: snapshot.prompt_seconds + snapshot.step_seconds,
+            crowding: snapshot.crowding,
             adapter_seconds: snapshot.adapter_seconds,
             links,
             copies: snapshot.copies,
-            held_tokens: snapshot.held_tokens,
-            full_tokens: snapshot.full_tokens,
         };
-        let mut terms = score(ask.tokens, &standing, self.priors.load_start_ms / 1e3);
+        let mut terms = score(outlook, &standing, &self.priors);
         let avoided_seconds = candidate.avoided.as_secs_f64();
         terms.cost_seconds += avoided_seconds;
         let endpoint = candidate.endpoint.clone();
@@ -235,7 +260,7 @@ impl Fleet {
         if snapshot.candidate.tier_tokens > 0 {
             endpoint.copies.add(now, picked.overlap.copied_tokens());
         }
-        let alone = endpoint.book(now, ticket, ask, &terms);
+        let alone = endpoint.book(now, ticket, ask, &terms, &self.priors);
         let routed = Routed {
             endpoint: picked.endpoint.clone(),
             terms,
@@ -246,6 +271,8 @@ impl Fleet {
             alone,
             links_free,
             behind_others: snapshot.others_wait,
+            may_block: snapshot.crowding.may_block,
+            context_tokens: snapshot.context_tokens + f64::from(ask.tokens),
             prefill: None,
         };
         self.requests.insert(ticket, routed);

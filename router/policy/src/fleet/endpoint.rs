@@ -1,15 +1,16 @@
 //! State of one endpoint: the requests that were sent there, and its learnt speed.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::room::{Held, Room};
+use super::prefixes::Prefixes;
+use super::room::{Demand, Held, Room};
 use super::running::Running;
 use super::waiting::{Prompt, WaitingPrompts};
 use super::{Prefill, Routed};
 use crate::adapters::Adapters;
 use crate::copies::Copies;
-use crate::rate::Rates;
+use crate::rate::{Rate, Rates};
+use crate::score::Crowding;
 use crate::step::{Pace, Step};
 use crate::{Ask, Beginning, Load, Priors, Terms, Ticket};
 
@@ -20,14 +21,16 @@ pub(super) struct Endpoint {
     pub(super) rates: Rates,
     pub(super) pace: Pace,
     at: Instant,
-    /// Duration of its steps, as of the last decision.
+    /// Duration of its steps and speed of its prefill, as of the last decision.
     pub(super) step: Step,
+    pub(super) prefill: Rate,
+    /// When a step was last seen to end: a first token came, or an answer ended.
+    stepped: Option<Instant>,
     pub(super) in_flight: u32,
     pub(super) waiting: WaitingPrompts,
     running: Running,
     pub(super) room: Room,
-    /// Beginnings of the prompts that it was sent last, the latest first.
-    recent: VecDeque<Beginning>,
+    pub(super) prefixes: Prefixes,
     /// Tokens that were recently copied to its node, although another node had them.
     pub(super) copies: Copies,
     /// Adapters of the requests that the endpoint was sent, including those of other routers.
@@ -43,9 +46,9 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Prompts to look for common beginnings in. Those that a system prompt or a document is shared with are soon among
-    /// them.
-    const RECENT: usize = 8;
+    /// Memory that a request takes beyond its tokens: a prefix is shared in whole blocks, and the last block is partly
+    /// empty. Two of vLLM's blocks of 16 tokens.
+    const SLACK_TOKENS: f64 = 32.0;
     /// A first token may be late by so many steps before the endpoint counts as full.
     const LATE_STEPS: f64 = 4.0;
 
@@ -56,11 +59,13 @@ impl Endpoint {
             pace: Pace::default(),
             at: now,
             step: priors.step(),
+            prefill: Rates::new(priors).prefill,
+            stepped: None,
             in_flight: 0,
             waiting: WaitingPrompts::new(now),
             running: Running::new(now),
             room: Room::default(),
-            recent: VecDeque::new(),
+            prefixes: Prefixes::default(),
             copies: Copies::default(),
             adapters: Adapters::default(),
             adapter: None,
@@ -82,8 +87,8 @@ impl Endpoint {
         let tolerated = Duration::try_from_secs_f64(tolerated).unwrap_or(Duration::MAX);
         // Until its answers have shown its speed, the predictions are too uncertain.
         let is_known = self.pace.is_known() && !self.running.is_idle();
-        let is_late = is_known && self.waiting.is_late(now, tolerated);
-        self.room.watch(now, self.held(0.0), is_late);
+        let late = self.waiting.late(now, tolerated).filter(|_| is_known);
+        self.room.watch(now, self.held_by_running(), late.map(|prompt| prompt.own_tokens.into()));
     }
 
     /// Tokens of context that run there. `typical`: those of a request, if only other routers have any there.
@@ -91,54 +96,50 @@ impl Endpoint {
         self.running.context_tokens(typical)
     }
 
-    fn held(&self, typical: f64) -> Held {
-        Held { requests: self.running.requests(), tokens: self.running.held_tokens(typical) }
+    /// Seconds that are left of a step that was seen to begin.
+    pub(super) fn rest_of_step(&self, now: Instant) -> f64 {
+        let Some(stepped) = self.stepped else { return 0.0 };
+        (self.step.seconds(self.context_tokens(0.0)) - now.saturating_duration_since(stepped).as_secs_f64()).max(0.0)
     }
 
-    /// Tokens for which KV memory will be in use when those that wait have their turn, if their prompts are like this
-    /// one.
-    pub(super) fn held_tokens(&self, ask: &Ask) -> f64 {
-        let own = f64::from(self.own_tokens(ask));
-        let waiting = f64::from(self.waiting.count().saturating_add(self.others.waiting));
-        self.held(own).tokens + waiting * own
+    /// All requests there, including those of other routers.
+    fn held(&self) -> Held {
+        let requests = f64::from(self.in_flight) + f64::from(self.others.in_flight);
+        let tokens = self.prefixes.tokens() as f64 + self.running.generated() + self.others.held_tokens as f64;
+        Held { requests, tokens: tokens + Self::SLACK_TOKENS * requests }
     }
 
-    /// Tokens with which the endpoint was full lately.
-    pub(super) fn full_tokens(&self) -> Option<f64> {
-        self.room.full_tokens()
+    /// Those of them that have their first token.
+    fn held_by_running(&self) -> Held {
+        let Held { requests, tokens } = self.held();
+        let running = self.running.requests();
+        let Load { held_tokens, waiting, in_flight, .. } = self.others;
+        let of_others = held_tokens as f64 * f64::from(waiting) / f64::from(in_flight.max(1));
+        let waiting = self.waiting.own_tokens() + of_others + Self::SLACK_TOKENS * (requests - running);
+        Held { requests: running, tokens: (tokens - waiting).max(0.0) }
     }
 
-    /// Seconds until there is room for a request, whose answer has this expected length.
-    pub(super) fn room_seconds(&self, ask: &Ask, length: f64) -> f64 {
-        if !self.room.is_limited() {
-            return 0.0;
-        }
-        let own = f64::from(self.own_tokens(ask));
-        let waiting = f64::from(self.waiting.count().saturating_add(self.others.waiting));
-        let excess = self.room.excess(self.held(own), waiting, own + length, length);
-        if excess == 0.0 {
-            return 0.0;
-        }
-        let answer_seconds = length * self.step.seconds(self.context_tokens(f64::from(ask.tokens)));
-        excess * answer_seconds / self.running.requests().max(1.0)
-    }
-
-    /// Tokens of a prompt that the last ones there do not have in common with it.
-    fn own_tokens(&self, ask: &Ask) -> u32 {
-        ask.tokens.saturating_sub(ask.beginning.shared_tokens(self.recent.iter()))
+    /// How crowded it would be with a request whose prompt needs memory for `own_tokens`. `length`: of an answer.
+    pub(super) fn crowding(&self, own_tokens: u32, length: f64) -> Crowding {
+        let Held { requests, tokens } = self.held();
+        let held = Held { requests: requests + 1.0, tokens: tokens + f64::from(own_tokens) };
+        let prompt_tokens = match self.in_flight {
+            0 => own_tokens.into(),
+            count => self.prefixes.own_tokens() as f64 / f64::from(count),
+        };
+        self.room.crowding(Demand { held, running: self.running.requests(), prompt_tokens, length })
     }
 
     /// Books a request that is routed here. Returns whether its prefill can begin at once.
-    pub(super) fn book(&mut self, now: Instant, ticket: Ticket, ask: &Ask, terms: &Terms) -> bool {
+    pub(super) fn book(&mut self, now: Instant, ticket: Ticket, ask: &Ask, terms: &Terms, priors: &Priors) -> bool {
         self.adapter = ask.adapter;
         if let Some(adapter) = ask.adapter {
             self.adapters.sent(adapter);
         }
         self.last = Some(ticket);
         self.in_flight += 1;
-        let own_tokens = self.own_tokens(ask);
-        self.recent.truncate(Self::RECENT - 1);
-        self.recent.push_front(ask.beginning.clone());
+        let own_tokens = ask.tokens - self.prefixes.shared_tokens(ask);
+        self.prefixes.add(ticket, ask);
         let Terms { computed_tokens, prefill_seconds, fetch_seconds, .. } = *terms;
         let due = Duration::from_secs_f64(self.waiting.least_seconds(now).max(fetch_seconds) + prefill_seconds);
         let prompt = Prompt {
@@ -147,6 +148,7 @@ impl Endpoint {
             own_tokens,
             computed_tokens,
             added_tokens: computed_tokens + terms.local_tokens + terms.peer_tokens,
+            work: priors.work(ask.tokens, computed_tokens),
             prefill_seconds,
             beginning: if terms.peer_tokens == 0 { ask.beginning.clone() } else { Beginning::default() },
             streamed: ask.streamed,
@@ -158,6 +160,7 @@ impl Endpoint {
 
     /// Handles the first token of a request. Returns how long its prefill took, if it was awaited.
     pub(super) fn first_token(&mut self, now: Instant, ticket: Ticket) -> Option<Duration> {
+        self.stepped = Some(now);
         let (took, begun) = self.waiting.first_token(now, ticket)?;
         for prompt in &begun {
             self.begin(now, prompt);
@@ -168,7 +171,7 @@ impl Endpoint {
     /// Another endpoint computes the prompt of this request.
     pub(super) fn relieved(&mut self, now: Instant, ticket: Ticket) {
         if let Some(prompt) = self.waiting.leave(now, ticket) {
-            self.begin(now, &Prompt { computed_tokens: 0, ..prompt });
+            self.begin(now, &Prompt { work: 0, ..prompt });
         }
     }
 
@@ -176,8 +179,8 @@ impl Endpoint {
         self.running.go_on(now, &self.step);
         // Other routers send it about as much for each request.
         let all = 1.0 + f64::from(self.others.in_flight) / f64::from(self.in_flight.max(1));
-        let prompt_seconds = all * self.rates.prefill.seconds_for(prompt.computed_tokens);
-        self.running.begin(prompt.ticket, prompt.tokens, prompt.own_tokens, prompt_seconds);
+        let prompt_seconds = all * self.prefill.seconds_for(prompt.work);
+        self.running.begin(prompt.ticket, prompt.tokens, prompt_seconds);
     }
 
     /// Learns how long a step takes, from a streamed answer that has so many tokens by now.
@@ -188,17 +191,21 @@ impl Endpoint {
         }
     }
 
-    /// The same from an answer in one piece with so many tokens, which took `whole`, `ttft` of it for its first token.
-    pub(super) fn generated_at_once(&mut self, now: Instant, tokens: u32, whole: Duration, ttft: Duration) {
+    /// The same from an answer in one piece. If it is far shorter than the expected `length`, it shows little: the time
+    /// of its first token is only predicted.
+    pub(super) fn generated_at_once(&mut self, now: Instant, tokens: u32, routed: &Routed, length: f64) {
         self.running.go_on(now, &self.step);
-        if tokens > 1 {
-            let rest = whole.saturating_sub(ttft).max(whole.mul_f64(0.3));
-            self.pace.observe(self.context_tokens(0.0), rest / (tokens - 1));
+        if f64::from(tokens) > (length / 2.0).max(1.0) {
+            let whole = now.saturating_duration_since(routed.routed).as_secs_f64();
+            let rest = Duration::from_secs_f64((whole - routed.terms.ttft_seconds()).max(0.3 * whole));
+            self.pace.observe(self.context_tokens(0.0).midpoint(routed.context_tokens), rest / (tokens - 1));
         }
     }
 
     /// Removes a request that has ended.
     pub(super) fn ended(&mut self, now: Instant, ticket: Ticket) {
+        self.stepped = Some(now);
+        self.prefixes.remove(ticket);
         self.waiting.leave(now, ticket);
         self.running.go_on(now, &self.step);
         self.running.end(ticket);
@@ -213,6 +220,7 @@ impl Endpoint {
             wait_seconds: self.waiting.seconds(now),
             least_wait_seconds: self.waiting.least_seconds(now),
             adapter: self.adapter,
+            held_tokens: self.prefixes.own_tokens() + self.running.generated() as u64,
         }
     }
 
@@ -235,18 +243,20 @@ impl Endpoint {
         };
         let load_start = priors.load_start_ms / 1e3;
         match (terms.local_tokens, terms.peer_tokens) {
-            (0, 0) => {
-                let step_seconds = self.step.seconds(self.context_tokens(0.0));
-                self.rates.prefill.observe_between(computed, beyond(took, step_seconds));
+            (0, 0) if !routed.may_block => {
+                // Its own step, and on average half of the one that was under way.
+                let steps_seconds = 1.5 * self.step.seconds(self.context_tokens(0.0));
+                let work = computed.map(|tokens| priors.work(routed.tokens, tokens));
+                self.rates.prefill.observe_between(work, beyond(took, steps_seconds));
             }
             // A load behind a queue is hidden by the wait, and loads from two sources cannot be told apart. Others may
             // overtake a request while it loads, so the time since its routing counts.
-            (tokens, 0) if routed.alone => {
+            (tokens @ 1.., 0) if routed.alone => {
                 self.rates.local.observe(tokens, beyond(whole, load_start + terms.prefill_seconds));
             }
             // A request that was overtaken took longer than its fetch. It would make links look slower than they are,
             // and leave them idle.
-            (0, tokens) if routed.alone && routed.links_free && took == whole => {
+            (0, tokens @ 1..) if routed.alone && routed.links_free && took == whole => {
                 self.rates.peer.observe(tokens, beyond(took, load_start + terms.prefill_seconds));
             }
             _ => {}

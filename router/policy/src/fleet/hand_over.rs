@@ -42,7 +42,7 @@ impl Fleet {
             return None;
         }
         let computing = usable(true).filter(|(_, other)| **other == Some(*kind)).map(|(one, _)| one);
-        let Weighed { snapshots, considered } = self.weigh(now, ask, computing);
+        let Weighed { snapshots, considered, .. } = self.weigh(now, ask, computing);
         let picked = self.pick(&considered, None, dice)?;
         let is_near = snapshots[picked].candidate.node == snapshot.candidate.node;
         // Blocks are fetched while the prompt is still being computed.

@@ -15,8 +15,6 @@ pub(super) struct Running {
     answers: BTreeMap<Ticket, Answer>,
     /// Tokens of their prompts.
     prompt_tokens: f64,
-    /// Tokens of these that no other prompt there has in common with them.
-    own_tokens: f64,
     /// Requests of other routers that run there. They are taken to be as long as this router's.
     others: f64,
     total: Total,
@@ -29,7 +27,6 @@ pub(super) struct Running {
 #[derive(Clone, Copy, Debug)]
 struct Answer {
     prompt_tokens: f64,
-    own_tokens: f64,
     since: Instant,
     /// The endpoint's totals at that time.
     then: Total,
@@ -50,7 +47,6 @@ impl Running {
         Self {
             answers: BTreeMap::new(),
             prompt_tokens: 0.0,
-            own_tokens: 0.0,
             others: 0.0,
             total: Total::default(),
             at: now,
@@ -70,21 +66,13 @@ impl Running {
 
     /// Tokens of context that run there. `typical`: those of a request, if only other routers have any there.
     pub(super) fn context_tokens(&self, typical: f64) -> f64 {
-        self.with_others(self.prompt_tokens + self.generated(), typical)
-    }
-
-    /// Tokens for which KV memory is in use: what several prompts have in common counts once.
-    pub(super) fn held_tokens(&self, typical: f64) -> f64 {
-        self.with_others(self.own_tokens + self.generated(), typical)
-    }
-
-    fn with_others(&self, tokens: f64, typical: f64) -> f64 {
+        let tokens = self.prompt_tokens + self.generated();
         let each = if self.answers.is_empty() { typical } else { tokens / self.answers.len() as f64 };
         tokens + self.others * each
     }
 
     /// Tokens of all answers so far.
-    fn generated(&self) -> f64 {
+    pub(super) fn generated(&self) -> f64 {
         (self.answers.len() as f64 * self.total.steps - self.begun_steps).max(0.0)
     }
 
@@ -108,13 +96,11 @@ impl Running {
     }
 
     /// An answer begins. `prompt_seconds`: predicted duration of the prompts that were computed since the last one.
-    pub(super) fn begin(&mut self, ticket: Ticket, tokens: u32, own_tokens: u32, prompt_seconds: f64) {
+    pub(super) fn begin(&mut self, ticket: Ticket, tokens: u32, prompt_seconds: f64) {
         self.total.prompt_seconds += prompt_seconds;
         let prompt_tokens = f64::from(tokens);
-        let own_tokens = f64::from(own_tokens);
-        self.answers.insert(ticket, Answer { prompt_tokens, own_tokens, since: self.at, then: self.total });
+        self.answers.insert(ticket, Answer { prompt_tokens, since: self.at, then: self.total });
         self.prompt_tokens += prompt_tokens;
-        self.own_tokens += own_tokens;
         self.begun_steps += self.total.steps;
     }
 
@@ -122,7 +108,6 @@ impl Running {
     pub(super) fn end(&mut self, ticket: Ticket) {
         let Some(answer) = self.answers.remove(&ticket) else { return };
         self.prompt_tokens -= answer.prompt_tokens;
-        self.own_tokens -= answer.own_tokens;
         self.begun_steps -= answer.then.steps;
         if self.answers.is_empty() {
             // Sums of many numbers would drift.
@@ -158,12 +143,12 @@ mod tests {
         let start = Instant::now();
         let at = |seconds: f64| start + Duration::from_secs_f64(seconds);
         let mut running = Running::new(start);
-        running.begin(Ticket(1), 1000, 1000, 0.0);
+        running.begin(Ticket(1), 1000, 0.0);
         running.advance(at(1.0), &STEP, 0.0);
-        running.begin(Ticket(2), 1000, 100, 0.0);
+        running.begin(Ticket(2), 1000, 0.0);
         running.advance(at(2.0), &STEP, 0.0);
-        let tokens = [running.context_tokens(0.0), running.held_tokens(0.0)];
-        assert_eq!(tokens.map(f64::round), [2030.0, 1130.0], "20 and 10 tokens were generated");
+        let tokens = [running.context_tokens(0.0), running.generated()];
+        assert_eq!(tokens.map(f64::round), [2030.0, 30.0], "20 and 10 tokens were generated");
         running.advance(at(2.0), &STEP, 2.0);
         assert_eq!(running.context_tokens(0.0).round(), 4060.0, "another router has as many there");
         running.end(Ticket(1));
@@ -175,9 +160,9 @@ mod tests {
     fn the_pace_is_that_since_the_first_token_without_other_prompts() {
         let start = Instant::now();
         let mut running = Running::new(start);
-        running.begin(Ticket(1), 1000, 1000, 5.0);
+        running.begin(Ticket(1), 1000, 5.0);
         running.advance(start + Duration::from_secs(1), &STEP, 0.0);
-        running.begin(Ticket(2), 1000, 1000, 0.5);
+        running.begin(Ticket(2), 1000, 0.5);
         running.advance(start + Duration::from_secs(2), &STEP, 0.0);
         let (context, token) = running.pace(Ticket(1), 16).unwrap();
         assert_eq!(token, Duration::from_millis(100), "1.5 s for 15 tokens");

@@ -27,6 +27,8 @@ pub(super) struct Prompt {
     /// Tokens that no other prompt there has in common with it.
     pub(super) own_tokens: u32,
     pub(super) computed_tokens: u32,
+    /// [`Priors::work`](crate::Priors::work) for those.
+    pub(super) work: u32,
     /// Tokens that it adds to device memory.
     pub(super) added_tokens: u32,
     pub(super) prefill_seconds: f64,
@@ -65,6 +67,11 @@ impl WaitingPrompts {
         alone
     }
 
+    /// Tokens for which the prompts have no KV memory yet.
+    pub(super) fn own_tokens(&self) -> f64 {
+        self.prompts.iter().map(|prompt| f64::from(prompt.own_tokens)).sum()
+    }
+
     pub(super) fn count(&self) -> u32 {
         u32::try_from(self.prompts.len()).unwrap_or(u32::MAX)
     }
@@ -97,19 +104,17 @@ impl WaitingPrompts {
         self.prompts.iter().map(left).sum()
     }
 
-    /// Whether the first token that comes next is late by more than `tolerated`, even if all prompts that fit into a step
-    /// are computed at once. Not known behind answers whose first tokens are never seen.
-    pub(super) fn is_late(&self, now: Instant, tolerated: Duration) -> bool {
-        let Some(next) = self.prompts.front().filter(|next| next.streamed && self.unseen_seconds == 0.0) else {
-            return false;
-        };
+    /// The next prompt, if its first token is late by more than `tolerated`, even if all prompts that fit into a step are
+    /// computed at once. Not known behind answers whose first tokens are never seen.
+    pub(super) fn late(&self, now: Instant, tolerated: Duration) -> Option<&Prompt> {
+        let next = self.prompts.front().filter(|next| next.streamed && self.unseen_seconds == 0.0)?;
         let mut tokens = 0;
         let in_step = self.prompts.iter().take_while(|prompt| {
             tokens += prompt.computed_tokens;
             tokens <= Self::STEP_TOKENS
         });
         let step_seconds: f64 = in_step.map(|prompt| prompt.prefill_seconds).sum();
-        now > next.due + tolerated + Duration::from_secs_f64(step_seconds + next.prefill_seconds)
+        (now > next.due + tolerated + Duration::from_secs_f64(step_seconds + next.prefill_seconds)).then_some(next)
     }
 
     /// Those with this ticket or a later one.

@@ -8,21 +8,21 @@ use crate::candidate;
 
 /// As fast as an 8-billion-parameter model on a small GPU: 5,000 tokens of a prompt, or 20 steps, per second.
 const PRIORS: Priors = Priors { prefill_tokens_per_second: 5_000.0, step_tokens: 250.0, ..crate::PRIORS };
-/// All prompts begin with the same tokens.
-const SYSTEM_TOKENS: u32 = 1_500;
 
 struct World {
     fleet: Fleet,
     now: Instant,
     endpoints: Vec<Candidate<'static>>,
     dice: u64,
+    /// All prompts begin with so many equal tokens.
+    system_tokens: u32,
 }
 
 impl World {
     fn new(count: usize) -> Self {
         let fleet = Fleet::new(Policy::Weft, PRIORS);
         let now = Instant::now();
-        let mut world = Self { fleet, now, endpoints: Vec::new(), dice: 0 };
+        let mut world = Self { fleet, now, endpoints: Vec::new(), dice: 0, system_tokens: 1_500 };
         world.add(count);
         world
     }
@@ -35,14 +35,14 @@ impl World {
     /// Sends a request, and has its answer begin after `ttft_seconds`, if ever. Returns the number of its endpoint.
     fn send(&mut self, ttft_seconds: Option<f64>) -> (usize, weft_policy::Ticket) {
         self.dice += 7;
-        let beginning = Beginning::new(1, 100, (0..u64::from(SYSTEM_TOKENS / 100)).collect());
-        let ask = Ask { tokens: SYSTEM_TOKENS + 100, beginning, streamed: true, adapter: None };
+        let beginning = Beginning::new(1, 100, (0..u64::from(self.system_tokens / 100)).collect());
+        let ask = Ask { tokens: self.system_tokens + 100, beginning, streamed: true, adapter: None };
         let decision = self.fleet.decide(self.now, &ask, &self.endpoints, self.dice).unwrap();
         let picked = self.endpoints.iter().position(|one| one.endpoint == *decision.endpoint()).unwrap();
         if let Some(seconds) = ttft_seconds {
             self.pass(seconds);
             self.fleet.first_token(self.now, decision.ticket);
-            self.endpoints[picked].device_tokens = SYSTEM_TOKENS;
+            self.endpoints[picked].device_tokens = self.system_tokens;
         }
         (picked, decision.ticket)
     }
@@ -77,6 +77,20 @@ fn an_endpoint_that_joins_gets_its_part_at_once() {
     world.add(1);
     let counts = world.counts(15);
     assert!(counts[2] >= 12, "the others are busy: {counts:?}");
+}
+
+/// The first request there waits for 1.6 s in place of 0.1 s, and no single one would gain that much.
+#[test]
+fn an_endpoint_that_joins_gets_its_part_though_it_lacks_a_long_system_prompt() {
+    let mut world = World { system_tokens: 8_000, ..World::new(2) };
+    for _ in 0..100 {
+        let tickets = [(); 4].map(|()| world.send(Some(0.1)).1);
+        for ticket in tickets {
+            world.fleet.ended(world.now, ticket);
+        }
+    }
+    world.add(1);
+    assert_eq!(world.counts(6), [2, 2, 2]);
 }
 
 #[test]

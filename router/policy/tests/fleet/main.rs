@@ -8,6 +8,7 @@ mod by_its_turn;
 mod decisions;
 mod hand_over;
 mod in_one_piece;
+mod memory;
 mod two_routers;
 
 use std::time::Duration;
@@ -20,6 +21,7 @@ const PRIORS: Priors = Priors {
     local_tokens_per_second: 50_000.0,
     peer_tokens_per_second: 20_000.0,
     step_tokens: 0.0,
+    attention_tokens: f64::INFINITY,
     load_start_ms: 0.0,
     learn: true,
 };
