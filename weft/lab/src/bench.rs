@@ -23,6 +23,7 @@ mod machine;
 mod measure;
 mod members;
 mod outcome;
+mod peers;
 mod placement;
 mod plot;
 mod route;

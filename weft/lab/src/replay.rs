@@ -45,8 +45,8 @@ pub(crate) enum Loop {
 /// Settings of a replay.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplayConfig {
-    /// Base URL of the router, such as `http://127.0.0.1:8080`.
-    pub(crate) url: String,
+    /// Base URLs of the routers, such as `http://127.0.0.1:8080`. They get the requests in turn.
+    pub(crate) urls: Vec<String>,
     pub(crate) api_key: Option<String>,
     pub(crate) arrivals: Loop,
     /// Divides arrival and think times; see [`speed`].
@@ -64,7 +64,7 @@ impl ReplayConfig {
     /// An open loop at the workload's own pace.
     pub(crate) fn new(url: impl Into<String>) -> Self {
         Self {
-            url: url.into(),
+            urls: vec![url.into()],
             api_key: None,
             arrivals: Loop::Open,
             speed: 1.0,
@@ -109,9 +109,13 @@ pub(crate) async fn replay(
     workload: &Arc<Workload>,
     on_progress: OnProgress,
 ) -> anyhow::Result<Report> {
-    let uri = format!("{}{}", config.url.trim_end_matches('/'), workload.path());
+    let mut uris = Vec::new();
+    for url in &config.urls {
+        let uri = format!("{}{}", url.trim_end_matches('/'), workload.path());
+        uris.push(uri.parse().with_context(|| format!("'{uri}' is not a URL, such as http://127.0.0.1:8080"))?);
+    }
     let replay = Arc::new(Replay {
-        uri: uri.parse().with_context(|| format!("'{uri}' is not a URL, such as http://127.0.0.1:8080"))?,
+        uris,
         client: Client::new(config.api_key.as_deref()),
         places: Semaphore::new(config.in_flight_max.get()),
         tally: Mutex::default(),
@@ -135,7 +139,7 @@ pub(crate) async fn replay(
 struct Replay {
     config: ReplayConfig,
     workload: Arc<Workload>,
-    uri: Uri,
+    uris: Vec<Uri>,
     client: Client,
     places: Semaphore,
     tally: Mutex<Tally>,
@@ -181,7 +185,8 @@ impl Replay {
     async fn ask(&self, number: usize, body: Bytes, due: Instant) -> anyhow::Result<()> {
         let _place = self.places.acquire().await.expect("the semaphore is never closed");
         self.tally().sent(due.elapsed());
-        let result = self.client.ask(&self.uri, body, due, self.config.timeout).await.map(|(_, answered)| answered);
+        let uri = &self.uris[number % self.uris.len()];
+        let result = self.client.ask(uri, body, due, self.config.timeout).await.map(|(_, answered)| answered);
         let logged = self.config.log.as_ref().map_or(Ok(()), |log| log.ended(due, &result));
         let progress = {
             let mut tally = self.tally();

@@ -32,6 +32,8 @@ pub struct Setup {
     /// Whether engines report their caches. If not, routers know only what they sent, as with a router alone in front of
     /// its engines.
     pub reports: bool,
+    /// Whether engines say how large their KV memory is, as vLLM and SGLang do.
+    pub tells_memory: bool,
 }
 
 /// The speed and the limits of an engine.
@@ -201,6 +203,7 @@ impl Default for Setup {
             unstreamed: 0.0,
             routers: 1,
             reports: true,
+            tells_memory: true,
         }
     }
 }

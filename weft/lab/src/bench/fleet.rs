@@ -12,8 +12,10 @@
 
 mod picture;
 mod processes;
+mod running;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -24,7 +26,7 @@ use weft_route_sim::{NAMES, Setup, Traffic, fleets};
 
 use super::outcome::Bar;
 use super::route::runs::Runs;
-use super::{CommonArgs, Measured, Outcome, finish, finish_with, on_a_thread, params, scratch};
+use super::{CommonArgs, Measured, Outcome, finish_with, on_a_thread, params, scratch};
 use crate::replay::progress_bar;
 use crate::table::Table;
 
@@ -47,26 +49,32 @@ const FIGURES: [&str; 4] = ["ttft_mean", "ttft_p95", "answer_mean", "answer_p95"
 pub(crate) struct FleetArgs {
     #[command(flatten)]
     common: CommonArgs,
-    /// Only cells whose name contains this text, such as `growing chats`, or `3 L4: growing chats` for a single fleet.
-    #[arg(long, value_name = "TEXT", default_value = "")]
-    only: String,
-    /// Run the first of these cells with real processes instead, in front of simulated engines, for some minutes. Their
-    /// router has weft's policy in one half, and `least-requests` in the other.
-    #[arg(long)]
+    /// Only cells whose name contains one of these texts, such as `growing chats`, or `3 L4: growing chats at 70 %` for a
+    /// single cell.
+    #[arg(long, value_name = "TEXT")]
+    only: Vec<String>,
+    /// Run the cells with real processes instead, in front of simulated engines: some minutes each. weft's policy is
+    /// compared with `round-robin` and `least-requests`. Fleets whose answers are not streamed are left out.
+    #[arg(long, requires = "only")]
     processes: bool,
-    /// Policies to compare weft's with.
+    /// Folder with the virtual environments `sglang-router` and `vllm-router` (`make peers`), to compare with them, too.
+    #[arg(long, value_name = "FOLDER", requires = "processes")]
+    peers: Option<PathBuf>,
+    /// Policies to compare weft's with, in virtual time.
     #[arg(
         long,
         value_delimiter = ',',
         default_values = ["round-robin", "least-requests", "sglang", "gie", "llmd", "dynamo"]
     )]
     policy: Vec<String>,
-    /// Number of runs of each cell, each with another random seed. Cells with few requests get up to 20 times as many.
+    /// Number of runs of each cell, each with another random seed. In virtual time, cells with few requests get up to
+    /// 20 times as many.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
 }
 
 /// One kind of traffic on one fleet.
+#[derive(Clone, Copy)]
 struct Cell {
     fleet: &'static str,
     setup: Setup,
@@ -78,13 +86,21 @@ struct Cell {
 #[derive(Clone, Debug)]
 struct Waits {
     ours_s: [f64; 4],
-    others_s: Vec<[f64; 4]>,
+    others_s: BTreeMap<String, [f64; 4]>,
 }
 
 impl Waits {
+    /// The means of some runs. Each has weft's figures, and then those of the policies with these names.
+    fn mean<'n>(others: impl Iterator<Item = &'n str>, runs: &[Vec<[f64; 4]>]) -> Self {
+        let mean = |policy: usize| {
+            std::array::from_fn(|figure| runs.iter().map(|run| run[policy][figure]).sum::<f64>() / runs.len() as f64)
+        };
+        Self { ours_s: mean(0), others_s: others.map(str::to_owned).zip((1..).map(mean)).collect() }
+    }
+
     /// The lowest of each figure among the other policies.
     fn best_s(&self) -> [f64; 4] {
-        std::array::from_fn(|figure| self.others_s.iter().map(|waits| waits[figure]).fold(f64::INFINITY, f64::min))
+        std::array::from_fn(|figure| self.others_s.values().map(|waits| waits[figure]).fold(f64::INFINITY, f64::min))
     }
 
     fn ratios(&self) -> [f64; 4] {
@@ -99,36 +115,37 @@ impl Waits {
     }
 }
 
-/// Simulates all cells.
+/// Runs all cells.
 pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
     for name in &args.policy {
         ensure!(NAMES.contains(&name.as_str()), "there is no policy '{name}': expected some of {}", NAMES.join(", "));
     }
-    let cells = cells(args.common.quick, &args.only);
+    let mut cells = cells(args.common.quick, &args.only);
+    // A client does not see the first token of an answer in one piece.
+    cells.retain(|cell| !args.processes || cell.setup.unstreamed == 0.0);
     ensure!(
         !cells.is_empty(),
-        "no cell is named '{}': expected a part of a name such as {}",
-        args.only,
+        "no cell to run is named '{}': expected a part of a name such as {}",
+        args.only.join("' or '"),
         Traffic::ALL.map(|traffic| format!("'{}'", traffic.name)).join(", ")
     );
-    let common = args.common.clone();
-    if args.processes {
-        return scratch::with(None, async { finish("fleet", processes::compare(&cells[0]).await?, &common) }).await;
-    }
-    let (cells, waits) = on_a_thread(move || {
-        let waits = simulate(&cells, &args)?;
-        Ok((cells, waits))
-    })
-    .await?;
+    let FleetArgs { common, processes, peers, policy, seeds, .. } = args;
+    let seeds = if common.quick { 1 } else { seeds };
+    let waits = if processes {
+        scratch::with(None, processes::compare(&cells, seeds, peers.as_deref())).await?
+    } else {
+        let cells = cells.clone();
+        on_a_thread(move || simulate(&cells, &policy, seeds)).await?
+    };
     if !common.json {
         println!("{}", table(&cells, &waits));
     }
-    let outcome = Outcome::new("fleet", measured(&cells, &waits));
+    let outcome = Outcome::new("fleet", measured(&cells, &waits, processes));
     finish_with(outcome, &common, |_, path| picture::draw(&cells, &waits, path))
 }
 
 /// With `quick`, only the middle one of the loads.
-fn cells(quick: bool, only: &str) -> Vec<Cell> {
+fn cells(quick: bool, only: &[String]) -> Vec<Cell> {
     let loads = if quick { &LOADS[1..2] } else { &LOADS[..] };
     let mut cells = Vec::new();
     for (fleet, setup) in fleets() {
@@ -136,13 +153,12 @@ fn cells(quick: bool, only: &str) -> Vec<Cell> {
             cells.extend(loads.iter().map(|load| Cell { fleet, setup, traffic, load: *load }));
         }
     }
-    cells.retain(|cell| format!("{}: {}", cell.fleet, cell.traffic.name).contains(only));
+    cells.retain(|cell| only.is_empty() || only.iter().any(|part| cell.name().contains(part)));
     cells
 }
 
 /// Simulates the cells on all cores, and returns their results in order.
-fn simulate(cells: &[Cell], args: &FleetArgs) -> anyhow::Result<Vec<Waits>> {
-    let seeds = if args.common.quick { 1 } else { args.seeds };
+fn simulate(cells: &[Cell], others: &[String], seeds: u64) -> anyhow::Result<Vec<Waits>> {
     let bar = progress_bar(cells.len() as u64, "simulating");
     let next = AtomicUsize::new(0);
     let done = Mutex::new(BTreeMap::new());
@@ -150,7 +166,7 @@ fn simulate(cells: &[Cell], args: &FleetArgs) -> anyhow::Result<Vec<Waits>> {
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
             let Some(cell) = cells.get(number) else { return Ok(()) };
-            let waits = cell.waits(&args.policy, seeds)?;
+            let waits = cell.waits(others, seeds)?;
             done.lock().expect("no thread panics while it has it").insert(number, waits);
             bar.inc(1);
         }
@@ -165,24 +181,29 @@ fn simulate(cells: &[Cell], args: &FleetArgs) -> anyhow::Result<Vec<Waits>> {
 }
 
 impl Cell {
+    fn name(&self) -> String {
+        format!("{}: {} at {:.0} %", self.fleet, self.traffic.name, 100.0 * self.load)
+    }
+
+    fn requests_per_s(&self) -> f64 {
+        self.load * self.traffic.capacity(&self.setup.engine) * self.setup.replicas as f64
+    }
+
+    /// Time over which its requests arrive, in seconds.
+    fn span_s(&self) -> f64 {
+        (REQUESTS / self.requests_per_s()).clamp(SPAN_S[0], SPAN_S[1])
+    }
+
     fn waits(&self, others: &[String], seeds: u64) -> anyhow::Result<Waits> {
-        let requests_per_s = self.load * self.traffic.capacity(&self.setup.engine) * self.setup.replicas as f64;
-        let span_s = (REQUESTS / requests_per_s).clamp(SPAN_S[0], SPAN_S[1]);
-        let repeated = (REQUESTS / 2.0 / (requests_per_s * span_s)).ceil().clamp(1.0, REPEATED_MAX);
-        let seeds = seeds * repeated as u64;
-        let mut ours_s = [0.0; 4];
-        let mut others_s = vec![[0.0; 4]; others.len()];
-        for seed in 0..seeds {
-            let workload = self.traffic.workload(&self.setup, self.load, span_s, seed);
-            let names = std::iter::once("weft").chain(others.iter().map(String::as_str));
-            for (name, sums) in names.zip(std::iter::once(&mut ours_s).chain(&mut others_s)) {
-                let run = Runs::one(name, &self.setup, &workload, seed)?;
-                for (sum, wait) in sums.iter_mut().zip(run.waits_s()) {
-                    *sum += wait / seeds as f64;
-                }
-            }
+        let repeated = (REQUESTS / 2.0 / (self.requests_per_s() * self.span_s())).ceil().clamp(1.0, REPEATED_MAX);
+        let others = others.iter().map(String::as_str);
+        let mut runs = Vec::new();
+        for seed in 0..seeds * repeated as u64 {
+            let workload = self.traffic.workload(&self.setup, self.load, self.span_s(), seed);
+            let figures = |name| Ok(Runs::one(name, &self.setup, &workload, seed)?.waits_s());
+            runs.push(std::iter::once("weft").chain(others.clone()).map(figures).collect::<anyhow::Result<_>>()?);
         }
-        Ok(Waits { ours_s, others_s })
+        Ok(Waits::mean(others, &runs))
     }
 }
 
@@ -200,7 +221,7 @@ fn table(cells: &[Cell], waits: &[Waits]) -> Table {
 
 /// For each figure, the mean ratio to the best other policy, and in how many cells weft's is near it; then, in how many
 /// cells all four are, beside the best other policy.
-fn measured(cells: &[Cell], waits: &[Waits]) -> Measured {
+fn measured(cells: &[Cell], waits: &[Waits], processes: bool) -> Measured {
     let mut bars = Vec::new();
     for (figure, name) in FIGURES.iter().enumerate() {
         let ratios = || waits.iter().map(|waits| waits.ratios()[figure]);
@@ -215,7 +236,8 @@ fn measured(cells: &[Cell], waits: &[Waits]) -> Measured {
     let near_all = |figures: &dyn Fn(&Waits) -> [f64; 4]| {
         waits.iter().filter(|waits| waits.is_near_best(&figures(waits))).count() as f64 / waits.len() as f64
     };
-    let others = (0..waits[0].others_s.len()).map(|other| near_all(&|waits| waits.others_s[other]));
+    let everywhere = waits[0].others_s.keys().filter(|name| waits.iter().all(|one| one.others_s.contains_key(*name)));
+    let others = everywhere.map(|name| near_all(&|waits| waits.others_s[name]));
     let best_other = others.fold(0.0, f64::max);
     bars.push(Bar::value("all_near_best", near_all(&|waits| waits.ours_s), "of cells").against(best_other));
     let cells: Vec<_> = cells
@@ -224,11 +246,12 @@ fn measured(cells: &[Cell], waits: &[Waits]) -> Measured {
         .map(|(cell, waits)| {
             json!({
                 "fleet": cell.fleet, "traffic": cell.traffic.name, "load": cell.load,
-                "seconds": waits.ours_s, "best_other_seconds": waits.best_s(),
+                "seconds": waits.ours_s, "best_other_seconds": waits.best_s(), "other_seconds": waits.others_s,
             })
         })
         .collect();
-    let values = json!({ "engines": "simulated, virtual time", "figures": FIGURES, "cells": cells });
+    let engines = if processes { "simulated, real time" } else { "simulated, virtual time" };
+    let values = json!({ "engines": engines, "figures": FIGURES, "cells": cells });
     Measured { params: params(values), bars }
 }
 
@@ -248,7 +271,7 @@ mod tests {
             ("16 H100, 2 routers alone", "one system prompt"),
             ("3 L4, speeds 0.5 1 1.5", "three applications"),
         ] {
-            let cells = cells(true, &format!("{fleet}: {traffic}"));
+            let cells = cells(true, &[format!("{fleet}: {traffic}")]);
             let [.., answer, _] = cells[0].waits(&others, 1).unwrap().ratios();
             assert!(answer < 1.05, "{traffic} on {fleet}: {answer}");
         }

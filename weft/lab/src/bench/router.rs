@@ -20,16 +20,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use serde_json::json;
 
 use self::chats::{Chats, Shape};
 use self::cores::Cores;
 use self::engines::Engines;
 use self::load::{Load, Seen};
-use self::proxies::{Kind, Peer, Proxy, has_haproxy, policy};
+use self::proxies::{Kind, Proxy, Rival, has_haproxy, policy};
 use super::measure::Effort;
 use super::outcome::Bar;
+use super::peers::ensure_installed;
 use super::{CommonArgs, Measured, params};
 use crate::median::median;
 use crate::up::write_model;
@@ -104,13 +105,10 @@ fn groups(peers: Option<&Path>) -> anyhow::Result<Vec<Vec<Kind>>> {
     groups[0].extend(has_haproxy().then_some(Kind::Haproxy));
     groups.extend(FLEETS.map(|count| vec![Kind::Fleet(count)]));
     if let Some(folder) = peers {
-        let programs = Peer::ALL.map(|peer| peer.program(folder)).into_iter().chain([dynamo::program(folder)]);
-        let missing: Vec<_> = programs.filter(|path| !path.exists()).collect();
-        ensure!(
-            missing.is_empty(),
-            "not installed: {missing:?}; `make peers` installs other routers, for --peers target/peers"
-        );
-        groups[0].extend(Peer::ALL.map(Kind::Peer));
+        ensure_installed(
+            Rival::ALL.map(|rival| rival.peer.program(folder)).into_iter().chain([dynamo::program(folder)]),
+        )?;
+        groups[0].extend(Rival::ALL.map(Kind::Rival));
         groups.push(vec![Kind::Dynamo]);
     }
     Ok(groups)
@@ -282,11 +280,11 @@ fn bars(kinds: &[Kind], figures: &[Figures]) -> Vec<Bar> {
         let bar = Bar::value(format!("request_cpu_{count}_engines"), median(&fleet.requests), "us");
         bars.push(bar.against(median(&ours.requests)));
     }
-    for peer in Peer::ALL {
-        let Some(theirs) = of(Kind::Peer(peer)) else { continue };
-        let name = peer.folder.replace('-', "_");
+    for rival in Rival::ALL {
+        let Some(theirs) = of(Kind::Rival(rival)) else { continue };
+        let name = rival.peer.name.replace('-', "_");
         let bar = Bar::paired(format!("request_cpu_{name}"), &ours.requests, &theirs.requests, "us");
-        bars.push(bar.at_most(peer.goal));
+        bars.push(bar.at_most(rival.goal));
         let bar = Bar::value(format!("exact_request_cpu_{name}"), median(&exact.requests), "us");
         bars.push(bar.against(median(&theirs.requests)));
     }
@@ -308,6 +306,6 @@ mod tests {
         for program in ["vllm-router/bin/vllm-router", "sglang-router/bin/python", "dynamo/bin/python"] {
             assert!(error.contains(program), "{error}");
         }
-        assert!(!groups(None).unwrap().concat().iter().any(|kind| matches!(kind, Kind::Peer(_) | Kind::Dynamo)));
+        assert!(!groups(None).unwrap().concat().iter().any(|kind| matches!(kind, Kind::Rival(_) | Kind::Dynamo)));
     }
 }

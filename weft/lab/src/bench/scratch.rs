@@ -28,7 +28,10 @@ const LOOKS_MAX: usize = 500;
 
 /// Runs a bench with its own folder for temporary files. That is created in `folder` or, by default, where temporary
 /// files go, unless that is in memory. The first signal to stop ends the bench and cleans up.
-pub(super) async fn with(folder: Option<&Path>, bench: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+pub(super) async fn with<T>(
+    folder: Option<&Path>,
+    bench: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     let scratch = make(folder)?;
     override_temp_dir(scratch.path()).expect("a process runs one bench");
     tokio::select! {

@@ -55,6 +55,8 @@ pub(crate) struct Summary {
     pub(crate) mean: f64,
     pub(crate) p50: f64,
     pub(crate) p90: f64,
+    #[serde(default)]
+    pub(crate) p95: f64,
     pub(crate) p99: f64,
 }
 
@@ -129,7 +131,7 @@ impl Summary {
         let Some(last) = samples.len().checked_sub(1) else { return Self::default() };
         let at = |level: f64| samples[last.min((level * samples.len() as f64) as usize)];
         let mean = samples.iter().sum::<f64>() / samples.len() as f64;
-        Self { mean, p50: at(0.5), p90: at(0.9), p99: at(0.99) }
+        Self { mean, p50: at(0.5), p90: at(0.9), p95: at(0.95), p99: at(0.99) }
     }
 }
 
@@ -253,8 +255,8 @@ mod tests {
     #[test]
     fn percentiles_are_those_of_the_samples() {
         let mut samples: Vec<f64> = (0..1000).rev().map(f64::from).collect();
-        assert_eq!(Summary::of(&mut samples), Summary { mean: 499.5, p50: 500.0, p90: 900.0, p99: 990.0 });
-        assert_eq!(Summary::of(&mut [3.0]), Summary { mean: 3.0, p50: 3.0, p90: 3.0, p99: 3.0 });
+        assert_eq!(Summary::of(&mut samples), Summary { mean: 499.5, p50: 500.0, p90: 900.0, p95: 950.0, p99: 990.0 });
+        assert_eq!(Summary::of(&mut [3.0]), Summary { mean: 3.0, p50: 3.0, p90: 3.0, p95: 3.0, p99: 3.0 });
         assert_eq!(Summary::of(&mut []), Summary::default());
     }
 

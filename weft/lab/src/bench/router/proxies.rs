@@ -13,6 +13,7 @@ use serde_json::json;
 use super::cores::Cores;
 use super::dynamo;
 use crate::bench::free_addrs;
+use crate::bench::peers::Peer;
 use crate::role;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -25,43 +26,26 @@ pub(super) enum Kind {
     Exact,
     /// The physical reference: it reads no body.
     Haproxy,
-    /// From PyPI, in a virtual environment: the policies that its users run.
-    Peer(Peer),
+    /// From PyPI.
+    Rival(Rival),
     /// The same, with a tokenizer.
     Dynamo,
 }
 
-/// Another router.
+/// Another router, with the policy that its users run.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct Peer {
-    /// Folder of its environment.
-    pub(super) folder: &'static str,
+pub(super) struct Rival {
+    pub(super) peer: Peer,
+    policy: &'static str,
     /// What of its CPU a request ours may take, at most.
     pub(super) goal: f64,
-    command: &'static [&'static str],
 }
 
-impl Peer {
+impl Rival {
     /// Those that the guides to routers name first.
     pub(super) const ALL: [Self; 2] = [
-        Self {
-            folder: "vllm-router",
-            goal: 0.5,
-            command: &["bin/vllm-router", "--policy", "round_robin", "--log-level", "warning"],
-        },
-        Self {
-            folder: "sglang-router",
-            goal: 0.3,
-            command: &[
-                "bin/python",
-                "-m",
-                "sglang_router.launch_router",
-                "--policy",
-                "cache_aware",
-                "--log-level",
-                "warn",
-            ],
-        },
+        Self { peer: Peer::VLLM, policy: "round_robin", goal: 0.5 },
+        Self { peer: Peer::SGLANG, policy: "cache_aware", goal: 0.3 },
     ];
 }
 
@@ -111,7 +95,9 @@ impl Proxy {
         let mut command = match kind {
             Kind::Approximate | Kind::Fleet(_) | Kind::Exact => ours(kind, addr, other, engines, folder, model)?,
             Kind::Haproxy => haproxy(addr, engines, folder)?,
-            Kind::Peer(peer) => peer.command(addr, other, engines, peers),
+            Kind::Rival(Rival { peer, policy, .. }) => {
+                peer.command(policy, [addr.port(), other.port()], engines, peers)
+            }
             Kind::Dynamo => {
                 let home = folder.join(format!("dynamo-{}", addr.port()));
                 let [mut simulated, frontend] = dynamo::commands(addr, engines.len(), &home, model, peers)?;
@@ -182,26 +168,6 @@ pub(super) fn has_haproxy() -> bool {
 /// That of our router.
 pub(super) fn policy(kind: Kind) -> &'static str {
     if kind == Kind::Exact { "weft" } else { "approximate" }
-}
-
-impl Peer {
-    /// Where it is, in the folder of all of them.
-    pub(super) fn program(&self, peers: &Path) -> PathBuf {
-        peers.join(self.folder).join(self.command[0])
-    }
-
-    fn command(&self, addr: SocketAddr, metrics: SocketAddr, engines: &[SocketAddr], peers: &Path) -> Command {
-        let mut command = Command::new(self.program(peers));
-        command
-            .args(&self.command[1..])
-            .arg("--worker-urls")
-            .args(engines.iter().map(|engine| format!("http://{engine}")));
-        command.args(["--host", "127.0.0.1", "--port", &addr.port().to_string()]);
-        command.args(["--prometheus-host", "127.0.0.1", "--prometheus-port", &metrics.port().to_string()]);
-        // It looks for a tokenizer on the network otherwise.
-        command.env("HF_HUB_OFFLINE", "1");
-        command
-    }
 }
 
 fn ours(
