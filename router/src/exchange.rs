@@ -275,9 +275,12 @@ impl Exchange {
             endpoint.found(tokens, sent);
         }
         let Some(booking) = &self.booking else { return };
+        let mut fleet = booking.fleet.lock();
+        fleet.counted(booking.ticket, usage.prompt_tokens);
         if let Some(cached) = sent.cached_tokens() {
-            booking.fleet.lock().computed(booking.ticket, prompt.tokens.saturating_sub(cached));
+            fleet.computed(booking.ticket, prompt.tokens.saturating_sub(cached));
         }
+        drop(fleet);
         // The tokens that were loaded, and the time that computing them would have taken.
         let loaded_tokens = sent.loaded_tokens();
         if loaded_tokens == 0 {

@@ -9,6 +9,7 @@ mod hand_over;
 mod prefixes;
 mod room;
 mod running;
+mod scale;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -144,6 +145,14 @@ impl Fleet {
     pub fn computed(&mut self, ticket: Ticket, tokens: u32) {
         if let Some(prefill) = self.requests.get_mut(&ticket).and_then(|routed| routed.prefill.as_mut()) {
             prefill.computed = [tokens; 2];
+        }
+    }
+
+    /// Reports how many tokens a prompt has by the engine's count.
+    pub fn counted(&mut self, ticket: Ticket, tokens: u32) {
+        let Some(routed) = self.requests.get(&ticket) else { return };
+        if let Some(endpoint) = self.endpoints.get_mut(&routed.endpoint) {
+            endpoint.scale.observe(routed.tokens, tokens);
         }
     }
 

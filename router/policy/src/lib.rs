@@ -5,16 +5,18 @@
 //! others. All terms are in seconds:
 //!
 //! ```text
-//! cost(k)    = 4 · first(k) + answer(k) + others(k) + evicts(k) + copies(k) + avoided(k)
+//! cost(k)    = 8 · first(k) + answer(k) + others(k) + full(k) - shared(k) + copies(k) + avoided(k)
 //!
 //! first(k)   = max(wait(k), fetch(k)) + prefill(k)
-//! wait(k)    = time to compute the prompts that wait at k, and until there is room for one more request
+//! wait(k)    = rest of k's step + time to compute the prompts that wait at k + room(k)
+//! room(k)    = time until enough answers have ended at k: for a place, and for KV memory
 //! fetch(k)   = time to load cached tokens from the tiers of k's node, and from a peer what they lack
-//! prefill(k) = a step + adapter(k) + new tokens · time to compute a token
+//! prefill(k) = a step + adapter(k) + time to compute the new tokens
 //! answer(k)  = length · (empty step + time to read a token · (context that runs at k + prompt))
-//! others(k)  = (requests at k + 1 + 4 · 4 · those that wait) · prefill(k)
+//! others(k)  = (requests at k + 1 + 2 · 8 · those that wait) · prefill(k)
 //!              + requests at k · length · time to read a token · prompt
-//! evicts(k)  = 32 · new tokens · time to compute a token · min(2, tokens held at k then / tokens with which k is full)⁴
+//! full(k)    = 2 · haste · room(k) + 64 · min(2, fill(k))⁴ · time to compute the new tokens
+//! shared(k)  = followers / (followers + 1) of what computing a common prefix adds to first(k) and others(k)
 //! copies(k)  = tokens copied to k's node · time to compute a token, if copies fill 5 % of its tiers
 //! avoided(k) = how long other endpoints are still preferred, if k was full or late
 //! ```
@@ -22,19 +24,23 @@
 //! - An engine computes in steps. Each one reads the weights of the model and the context of every running request, and
 //!   gives each of them a token. So an answer takes longer where much context runs, and adds to everybody else's time:
 //!   by its prompt once, and by its context with each step.
-//! - The first token counts four times, because nobody can read before it.
-//! - For each request that waits at k, four more are likely to wait behind this one: queues that have formed grow. *Those
+//! - The first token counts eight times, because nobody can read before it.
+//! - For each request that waits at k, two more are likely to wait behind this one: queues that have formed grow. *Those
 //!   that wait* are counted by the time that their prompts take, so a queue of a few long prompts counts like one of many
 //!   short ones.
-//! - Neither weight is critical: half or twice as much makes little difference.
+//! - No weight is critical: half or twice as much makes little difference.
 //! - Of what is not in device memory, k computes, loads from its node or fetches from a peer whatever costs least.
 //! - Device memory counts as it will be when the request has its turn. The requests ahead of it will have evicted part
 //!   of what is cached now. But a prefix that the prompt shares with one of them will be cached by then, so a second
 //!   request with the same prefix need not go elsewhere and have it computed twice.
-//! - `evicts`: a prompt that is computed where memory is short evicts what sessions there will need again, and has to
-//!   wait until there is room. k is full with what fits into its KV memory. If k does not say how much that is, the
-//!   term is 0 unless k was full lately. Weights from 16 to 64, and powers from 3 to 6, make little difference.
-//!   Without the limit of 2, the latest first tokens come later in heavy overload.
+//! - `full`: a wait for room lasts a part of an answer, which is long beside a first token. *Haste* is the least time for
+//!   the answer at any endpoint, divided by the least time for the first token. And a prompt that is computed where
+//!   memory is short evicts what sessions there will need again. *Fill* is the tokens of all requests at k, those of a
+//!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, the term is
+//!   0 unless k was full lately. Without the limit of 2, the latest first tokens come later in heavy overload.
+//! - `shared`: a prefix that many requests have is computed once at k for all that follow, so the first does not bear
+//!   the whole cost. Otherwise, an endpoint that lacks a long system prompt would get nothing. The fuller k is, the
+//!   fewer *followers* count.
 //! - `adapter`: time to load the request's adapter × likelihood that k must; 0 if k answers far fewer than others.
 //! - `copies`: if a session moves, its blocks are copied, and the tiers have less room for others. Tokens count as
 //!   copied if another node has them and k's has not, whether k fetches or computes them. A few copies do no harm, but
@@ -42,7 +48,7 @@
 //!
 //! Everything that is not known is learnt from the answers: when their first tokens come, how long the others take while
 //! how much context runs, how long answers get, and how much runs at an endpoint when a request waits there for no other
-//! reason. Endpoints of a model count as equally fast until their answers show a difference. The first tokens of
+//! reason. Endpoints of a model count as equally fast until their answers show a difference of a fifth. The first tokens of
 //! non-streamed answers are never seen: they are assumed to come as predicted, but not before that of a streamed answer
 //! ahead. `docs/routing-study.md` compares the policy with others.
 //!

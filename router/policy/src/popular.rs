@@ -27,10 +27,10 @@ impl Popular {
         self.places[place(prefix)] = Uses { prefix, count };
     }
 
-    /// Requests that are still expected with that prefix: half as many as there were, but for the first. So a document
-    /// that is asked about twice stays where it is.
+    /// Requests that are still expected with that prefix: twice as many as have shared it, this one included. What has
+    /// been in use for long is likely to stay so.
     pub(crate) fn followers(&self, prompt: &Beginning, tokens: u32) -> f64 {
-        prompt.prefix(tokens).map_or(0.0, |prefix| f64::from(self.count(prefix).saturating_sub(1)) / 2.0)
+        prompt.prefix(tokens).map_or(0.0, |prefix| 2.0 * (f64::from(self.count(prefix)) + 1.0))
     }
 
     fn count(&self, prefix: u64) -> u8 {
@@ -54,16 +54,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_has_followers_if_it_was_shared_again_and_again() {
+    fn a_prefix_has_more_followers_the_more_often_it_was_shared() {
         let prompt = |space, last| Beginning::new(space, 64, [1, 2, last].into());
         let mut popular = Popular::default();
-        popular.add(&prompt(7, 3), 128);
-        assert_eq!(popular.followers(&prompt(7, 4), 128), 0.0);
+        assert_eq!(popular.followers(&prompt(7, 4), 128), 2.0);
         for last in 0..1000 {
             popular.add(&prompt(7, last), 128);
         }
-        assert_eq!(popular.followers(&prompt(7, 4), 128), 127.0, "the count has a limit");
-        assert_eq!([0, 64, 192, 9999].map(|tokens| popular.followers(&prompt(7, 4), tokens)), [0.0; 4]);
-        assert_eq!(popular.followers(&prompt(8, 4), 128), 0.0, "that is another tenant's");
+        assert_eq!(popular.followers(&prompt(7, 4), 128), 512.0, "the count has a limit");
+        assert_eq!([0, 64, 192, 9999].map(|tokens| popular.followers(&prompt(7, 4), tokens)), [0.0, 2.0, 2.0, 0.0]);
+        assert_eq!(popular.followers(&prompt(8, 4), 128), 2.0, "that is another tenant's");
     }
 }

@@ -67,7 +67,7 @@ const EVICTS: f64 = 64.0;
 /// Beyond this fill, all endpoints are overloaded, and differences say little.
 const FILL_MAX: f64 = 2.0;
 
-/// Most weight of a second without room. First tokens that come at once must not make everything else irrelevant.
+/// Most that [`Outlook::haste`] counts. First tokens that come at once must not make everything else irrelevant.
 const HASTE_MAX: f64 = 100.0;
 
 /// Terms of the cheapest source for this endpoint.
@@ -115,8 +115,9 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let delayed = in_flight + 1.0 + BEHIND * FIRST_TOKEN * standing.waiting;
     // Steps take longer for all others, because they read its context, too.
     let others_seconds = delayed * prefill_seconds + in_flight * length * step.each * f64::from(tokens);
+    // Engines begin requests in order, so those behind it wait for room, too.
     let full_seconds =
-        haste.min(HASTE_MAX) * room_seconds + EVICTS * crowding.fill.min(FILL_MAX).powi(4) * computing_seconds;
+        BEHIND * haste.min(HASTE_MAX) * room_seconds + EVICTS * crowding.fill.min(FILL_MAX).powi(4) * computing_seconds;
     // Where memory is short, the prefix may be gone before its followers come.
     let followers = followers * (1.0 - crowding.fill).max(0.0).powi(3);
     let prefix_seconds = rates.prefill.seconds_for(priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached)));
@@ -248,7 +249,7 @@ mod tests {
         let for_prompts = terms(&Standing { wait: 2.5, ..idle });
         let for_room = terms(&Standing { crowding: Crowding { answers: 0.5, ..Crowding::default() }, ..idle });
         assert_eq!((for_room.room_seconds, for_room.ttft_seconds()), (2.5, for_prompts.ttft_seconds()));
-        assert!((for_room.cost_seconds - for_prompts.cost_seconds - 20.0 * 2.5).abs() < 1e-9);
+        assert!((for_room.cost_seconds - for_prompts.cost_seconds - 2.0 * 20.0 * 2.5).abs() < 1e-9);
     }
 
     #[test]

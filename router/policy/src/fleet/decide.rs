@@ -126,7 +126,11 @@ impl Fleet {
             prefix_tokens = prefix_tokens.max(snapshot.shared_tokens);
         }
         let haste = length * least_step / least_first.max(Self::TIE_SECONDS);
-        let followers = self.popular.followers(&ask.beginning, prefix_tokens) / snapshots.len() as f64;
+        // A system prompt is in use wherever anything runs, a document at a few endpoints.
+        let busy = snapshots.iter().filter(|snapshot| snapshot.in_flight > 0);
+        let holders = busy.clone().filter(|snapshot| snapshot.shared_tokens == prefix_tokens).count();
+        let spread = holders as f64 / busy.count().max(1) as f64;
+        let followers = spread * self.popular.followers(&ask.beginning, prefix_tokens) / snapshots.len() as f64;
         Outlook { tokens: ask.tokens, length, haste, prefix_tokens, followers }
     }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::prefixes::Prefixes;
 use super::room::{Demand, Held, Room};
 use super::running::Running;
+use super::scale::Scale;
 use super::waiting::{Prompt, WaitingPrompts};
 use super::{Prefill, Routed};
 use crate::adapters::Adapters;
@@ -31,6 +32,7 @@ pub(super) struct Endpoint {
     running: Running,
     pub(super) room: Room,
     pub(super) prefixes: Prefixes,
+    pub(super) scale: Scale,
     /// Tokens that were recently copied to its node, although another node had them.
     pub(super) copies: Copies,
     /// Adapters of the requests that the endpoint was sent, including those of other routers.
@@ -66,6 +68,7 @@ impl Endpoint {
             running: Running::new(now),
             room: Room::default(),
             prefixes: Prefixes::default(),
+            scale: Scale::default(),
             copies: Copies::default(),
             adapters: Adapters::default(),
             adapter: None,
@@ -88,7 +91,7 @@ impl Endpoint {
         // Until its answers have shown its speed, the predictions are too uncertain.
         let is_known = self.pace.is_known() && !self.running.is_idle();
         let late = self.waiting.late(now, tolerated).filter(|_| is_known);
-        self.room.watch(now, self.held_by_running(), late.map(|prompt| prompt.own_tokens.into()));
+        self.room.watch(now, self.held_by_running(), late.map(|prompt| self.scale.of(prompt.own_tokens.into())));
     }
 
     /// Tokens of context that run there. `typical`: those of a request, if only other routers have any there.
@@ -105,7 +108,8 @@ impl Endpoint {
     /// All requests there, including those of other routers.
     fn held(&self) -> Held {
         let requests = f64::from(self.in_flight) + f64::from(self.others.in_flight);
-        let tokens = self.prefixes.tokens() as f64 + self.running.generated() + self.others.held_tokens as f64;
+        let prompts = self.scale.of(self.prefixes.tokens() as f64);
+        let tokens = prompts + self.running.generated() + self.others.held_tokens as f64;
         Held { requests, tokens: tokens + Self::SLACK_TOKENS * requests }
     }
 
@@ -115,18 +119,18 @@ impl Endpoint {
         let running = self.running.requests();
         let Load { held_tokens, waiting, in_flight, .. } = self.others;
         let of_others = held_tokens as f64 * f64::from(waiting) / f64::from(in_flight.max(1));
-        let waiting = self.waiting.own_tokens() + of_others + Self::SLACK_TOKENS * (requests - running);
+        let waiting = self.scale.of(self.waiting.own_tokens()) + of_others + Self::SLACK_TOKENS * (requests - running);
         Held { requests: running, tokens: (tokens - waiting).max(0.0) }
     }
 
     /// How crowded it would be with a request whose prompt needs memory for `own_tokens`. `length`: of an answer.
     pub(super) fn crowding(&self, own_tokens: u32, length: f64) -> Crowding {
         let Held { requests, tokens } = self.held();
-        let held = Held { requests: requests + 1.0, tokens: tokens + f64::from(own_tokens) };
-        let prompt_tokens = match self.in_flight {
+        let held = Held { requests: requests + 1.0, tokens: tokens + self.scale.of(own_tokens.into()) };
+        let prompt_tokens = self.scale.of(match self.in_flight {
             0 => own_tokens.into(),
             count => self.prefixes.own_tokens() as f64 / f64::from(count),
-        };
+        });
         self.room.crowding(Demand { held, running: self.running.requests(), prompt_tokens, length })
     }
 
@@ -220,7 +224,7 @@ impl Endpoint {
             wait_seconds: self.waiting.seconds(now),
             least_wait_seconds: self.waiting.least_seconds(now),
             adapter: self.adapter,
-            held_tokens: self.prefixes.own_tokens() + self.running.generated() as u64,
+            held_tokens: (self.scale.of(self.prefixes.own_tokens() as f64) + self.running.generated()) as u64,
         }
     }
 

@@ -54,6 +54,19 @@ fn a_document_takes_memory_once_until_its_last_answer_ends() {
 }
 
 #[test]
+fn prompts_take_as_much_memory_as_the_engine_counts() {
+    let has_room_if_counted = |tokens| {
+        let mut router = Router::new(Instant::now());
+        for document in [1, 2] {
+            let (_, ticket) = router.send(document);
+            router.fleet.counted(ticket, tokens);
+        }
+        router.has_room_for(3)
+    };
+    assert_eq!([0, 6_050, 9_000, u32::MAX].map(has_room_if_counted), [true, true, false, false]);
+}
+
+#[test]
 fn the_documents_of_another_router_take_memory_too() {
     let has_room_beside = |documents: [u64; 3]| {
         let now = Instant::now();
