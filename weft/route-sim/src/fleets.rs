@@ -31,6 +31,7 @@ pub fn fleets() -> Vec<(&'static str, Setup)> {
         ("8 H100, 3 routers", Setup { routers: 3, ..of(8, large) }),
         ("16 x 4 H100, 70B", of(16, engine("llama-3.1-70b", "h100", 4))),
         ("3 L4, router alone", Setup { reports: false, ..of(3, small) }),
+        ("3 L4, memory unknown", Setup { reports: false, tells_memory: false, ..of(3, small) }),
         ("16 H100, 2 routers alone", Setup { reports: false, routers: 2, ..of(16, large) }),
     ]
 }

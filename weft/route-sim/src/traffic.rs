@@ -41,7 +41,7 @@ pub struct Traffic {
 
 impl Traffic {
     /// All kinds of traffic.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self { name: "one system prompt", ..Self::SINGLE },
         Self { name: "three applications", applications: &[0.7, 0.2, 0.1], long_one_in: 10, ..Self::SINGLE },
         Self {
@@ -65,6 +65,7 @@ impl Traffic {
         Self { name: "documents", system_tokens: 200, document: Some((12_000, 8)), ..Self::SINGLE },
         Self { name: "long answers", system_tokens: 200, answer_tokens: 1_200.0, ..Self::SINGLE },
         Self { name: "nothing in common", system_tokens: 0, user_tokens: 1_500.0, ..Self::SINGLE },
+        Self { name: "long system prompt", system_tokens: 6_000, ..Self::SINGLE },
     ];
 
     const SINGLE: Self = Self {

@@ -54,7 +54,7 @@ pub(crate) struct FleetArgs {
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
     /// Run the cells with real processes instead, in front of simulated engines: some minutes each. weft's policy is
-    /// compared with `round-robin` and `least-requests`. Fleets whose answers are not streamed are left out.
+    /// compared with `round-robin` and `least-requests`. The fleets `not streamed` and `memory unknown` are left out.
     #[arg(long, requires = "only")]
     processes: bool,
     /// Folder with the virtual environments `sglang-router` and `vllm-router` (`make peers`), to compare with them, too.
@@ -121,8 +121,8 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
         ensure!(NAMES.contains(&name.as_str()), "there is no policy '{name}': expected some of {}", NAMES.join(", "));
     }
     let mut cells = cells(args.common.quick, &args.only);
-    // A client does not see the first token of an answer in one piece.
-    cells.retain(|cell| !args.processes || cell.setup.unstreamed == 0.0);
+    // A client does not see the first token of an answer in one piece, and `engine-sim` always tells its memory.
+    cells.retain(|cell| !args.processes || cell.setup.unstreamed == 0.0 && cell.setup.tells_memory);
     ensure!(
         !cells.is_empty(),
         "no cell to run is named '{}': expected a part of a name such as {}",

@@ -126,7 +126,11 @@ impl Rule for Weft {
                 prefills: false,
                 device_tokens: sent.as_ref().map_or_else(|| tokens(engine.device_blocks), |sent| sent[replica]),
                 reported: sent.is_none(),
-                memory_tokens: u64::from(view.block_tokens) * engine.capacity_blocks as u64,
+                memory_tokens: if view.setup.tells_memory {
+                    u64::from(view.block_tokens) * engine.capacity_blocks as u64
+                } else {
+                    0
+                },
                 tier_tokens: view.setup.tier_tokens(),
                 nodes: &nodes,
             })
