@@ -101,7 +101,8 @@ impl Endpoint {
 
     /// Seconds that are left of a step that was seen to begin.
     pub(super) fn rest_of_step(&self, now: Instant) -> f64 {
-        let Some(stepped) = self.stepped else { return 0.0 };
+        let is_busy = self.in_flight > 0 || self.others.in_flight > 0;
+        let Some(stepped) = self.stepped.filter(|_| is_busy) else { return 0.0 };
         (self.step.seconds(self.context_tokens(0.0)) - now.saturating_duration_since(stepped).as_secs_f64()).max(0.0)
     }
 

@@ -109,6 +109,21 @@ fn an_endpoint_whose_answers_are_slower_gets_fewer() {
     assert!(counts[0] > 0 && 3 * counts[0] < 2 * counts[1], "{counts:?}");
 }
 
+#[test]
+fn a_request_waits_for_the_rest_of_a_step_unless_the_endpoint_is_idle() {
+    let wait_ms = |goes_on: bool| {
+        let mut world = World::new(1);
+        let (_, ticket) = world.send(Some(0.1));
+        if !goes_on {
+            world.fleet.ended(world.now, ticket);
+        }
+        world.pass(0.02);
+        let decision = world.fleet.decide(world.now, &crate::ask(100), &world.endpoints, 0).unwrap();
+        (decision.terms().wait_seconds * 1e3).floor()
+    };
+    assert_eq!([true, false].map(wait_ms), [30.0, 0.0]);
+}
+
 /// The first endpoint has eight places, as with `--max-num-seqs 8`.
 #[test]
 fn an_endpoint_where_a_request_waits_without_reason_is_full() {
