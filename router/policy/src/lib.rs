@@ -15,7 +15,7 @@
 //! answer(k)  = length · (empty step + time to read a token · (context that runs at k + prompt))
 //! others(k)  = (requests at k + 1 + 2 · 8 · those that wait) · prefill(k)
 //!              + requests at k · length · time to read a token · prompt
-//! full(k)    = 2 · haste · room(k) + 64 · min(2, fill(k))⁴ · time to compute the new tokens
+//! full(k)    = 2 · haste · room(k) + 64 · min(1, fill(k))⁴ · time to compute the new tokens
 //! shared(k)  = followers / (followers + 1) of what computing a common prefix adds to first(k) and others(k)
 //! copies(k)  = tokens copied to k's node · time to compute a token, if copies fill 5 % of its tiers
 //! avoided(k) = how long other endpoints are still preferred, if k was full or late
@@ -37,7 +37,8 @@
 //!   the answer at any endpoint, divided by the least time for the first token. And a prompt that is computed where
 //!   memory is short evicts what sessions there will need again. *Fill* is the tokens of all requests at k, those of a
 //!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, the term is
-//!   0 unless k was full lately. Without the limit of 2, the latest first tokens come later in heavy overload.
+//!   0 unless k was full lately. Once k is full, each new token evicts one, however many wait: if fill counted beyond 1,
+//!   sessions would move between overloaded endpoints.
 //! - `shared`: a prefix that many requests have is computed once at k for all that follow, so the first does not bear
 //!   the whole cost. Otherwise, an endpoint that lacks a long system prompt would get nothing. The fuller k is, the
 //!   fewer *followers* count.

@@ -61,11 +61,8 @@ const FIRST_TOKEN: f64 = 8.0;
 /// Requests that will wait behind a prompt, for each one that waits now: a queue that has formed is likely to grow.
 const BEHIND: f64 = 2.0;
 
-/// Weight of a token that is computed while memory is just full, relative to the time that it takes.
+/// Weight of a token that is computed while memory is full, relative to the time that it takes.
 const EVICTS: f64 = 64.0;
-
-/// Beyond this fill, all endpoints are overloaded, and differences say little.
-const FILL_MAX: f64 = 2.0;
 
 /// Most that [`Outlook::haste`] counts. First tokens that come at once must not make everything else irrelevant.
 const HASTE_MAX: f64 = 100.0;
@@ -117,7 +114,7 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let others_seconds = delayed * prefill_seconds + in_flight * length * step.each * f64::from(tokens);
     // Engines begin requests in order, so those behind it wait for room, too.
     let full_seconds =
-        BEHIND * haste.min(HASTE_MAX) * room_seconds + EVICTS * crowding.fill.min(FILL_MAX).powi(4) * computing_seconds;
+        BEHIND * haste.min(HASTE_MAX) * room_seconds + EVICTS * crowding.fill.min(1.0).powi(4) * computing_seconds;
     // Where memory is short, the prefix may be gone before its followers come.
     let followers = followers * (1.0 - crowding.fill).max(0.0).powi(3);
     let prefix_seconds = rates.prefill.seconds_for(priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached)));
@@ -239,7 +236,7 @@ mod tests {
         };
         assert!(cost(0.1, 0) / cost(0.0, 0) < 1.001, "there is room");
         assert_eq!(cost(1.0, 0) - cost(0.0, 0), 64.0 * 4.0, "4 s of computing fill it");
-        assert_eq!(cost(3.0, 0), cost(4.0, 0));
+        assert_eq!(cost(1.0, 0), cost(1.5, 0));
         assert!(cost(1.0, 3_999) < 1.0);
     }
 
