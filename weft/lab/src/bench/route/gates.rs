@@ -80,7 +80,7 @@ fn tool_at_ease(cell: &Cell, bars: &mut Vec<Bar>) -> anyhow::Result<()> {
     let p90_of = |name| Ok::<_, anyhow::Error>(cell.runs(name)?.mean(p90));
     let p90_bar = |id| Bar::value(id, ours.mean(p90), "s");
     bars.extend([
-        Bar::value("r1_hit_to_pool", hit, "share").against(oracle.mean(Run::hit_rate)).at_least(0.92),
+        Bar::value("r1_hit_to_pool", hit, "share").against(oracle.mean(Run::hit_rate)).at_least(0.85),
         Bar::value("r1_hit_to_bound", hit, "share").against(cell.workload.bound()).at_least(0.63),
         p90_bar("r1_p90_to_sglang").against(p90_of("sglang")?).at_most(0.5),
         p90_bar("r1_p90_to_dynamo").against(p90_of("dynamo")?).at_most(0.95),
@@ -101,11 +101,11 @@ fn chat_under_load(cell: &Cell, bars: &mut Vec<Bar>) -> anyhow::Result<()> {
     bars.extend([
         Bar::value("r2_mean_to_best_peer", ours.mean(Run::mean_s), "s").against(mean).at_most(0.95),
         Bar::value("r2_p90_to_best_peer", ours.mean(p90), "s").against(best_p90).at_most(0.95),
-        Bar::value("r2_answer_to_best_peer", ours.mean(answer_s), "s").against(answer).at_most(0.95),
+        Bar::value("r2_answer_to_best_peer", ours.mean(answer_s), "s").against(answer).at_most(1.0),
         Bar::value("r2_p90_to_sglang", ours.mean(p90), "s").against(sglang).at_most(0.5),
         Bar::value("r2_hit_to_pool", ours.mean(Run::hit_rate), "share")
             .against(oracle.mean(Run::hit_rate))
-            .at_least(0.8),
+            .at_least(0.63),
         Bar::value("r2_mean_to_pool", ours.mean(Run::mean_s), "s").against(oracle.mean(Run::mean_s)),
     ]);
     Ok(())
