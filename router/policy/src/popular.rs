@@ -27,10 +27,10 @@ impl Popular {
         self.places[place(prefix)] = Uses { prefix, count };
     }
 
-    /// Requests that are still expected with that prefix: twice as many as have shared it, this one included. What has
-    /// been in use for long is likely to stay so.
+    /// Requests that are still expected with that prefix: one, and four for each that has shared it before. What has been
+    /// in use for long is likely to stay so.
     pub(crate) fn followers(&self, prompt: &Beginning, tokens: u32) -> f64 {
-        prompt.prefix(tokens).map_or(0.0, |prefix| 2.0 * (f64::from(self.count(prefix)) + 1.0))
+        prompt.prefix(tokens).map_or(0.0, |prefix| 1.0 + 4.0 * f64::from(self.count(prefix)))
     }
 
     fn count(&self, prefix: u64) -> u8 {
@@ -57,12 +57,12 @@ mod tests {
     fn a_prefix_has_more_followers_the_more_often_it_was_shared() {
         let prompt = |space, last| Beginning::new(space, 64, [1, 2, last].into());
         let mut popular = Popular::default();
-        assert_eq!(popular.followers(&prompt(7, 4), 128), 2.0);
+        assert_eq!(popular.followers(&prompt(7, 4), 128), 1.0);
         for last in 0..1000 {
             popular.add(&prompt(7, last), 128);
         }
-        assert_eq!(popular.followers(&prompt(7, 4), 128), 512.0, "the count has a limit");
-        assert_eq!([0, 64, 192, 9999].map(|tokens| popular.followers(&prompt(7, 4), tokens)), [0.0, 2.0, 2.0, 0.0]);
-        assert_eq!(popular.followers(&prompt(8, 4), 128), 2.0, "that is another tenant's");
+        assert_eq!(popular.followers(&prompt(7, 4), 128), 1021.0, "the count has a limit");
+        assert_eq!([0, 64, 192, 9999].map(|tokens| popular.followers(&prompt(7, 4), tokens)), [0.0, 1.0, 1.0, 0.0]);
+        assert_eq!(popular.followers(&prompt(8, 4), 128), 1.0, "that is another tenant's");
     }
 }

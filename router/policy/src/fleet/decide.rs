@@ -126,11 +126,13 @@ impl Fleet {
             prefix_tokens = prefix_tokens.max(snapshot.shared_tokens);
         }
         let haste = length * least_step / least_first.max(Self::TIE_SECONDS);
-        // A system prompt is in use wherever anything runs, a document at a few endpoints.
         let busy = snapshots.iter().filter(|snapshot| snapshot.in_flight > 0);
         let holders = busy.clone().filter(|snapshot| snapshot.shared_tokens == prefix_tokens).count();
-        let spread = holders as f64 / busy.count().max(1) as f64;
-        let followers = spread * self.popular.followers(&ask.beginning, prefix_tokens) / snapshots.len() as f64;
+        let busy = busy.count().max(1) as f64;
+        // A system prompt is in use wherever anything runs, a document at a few endpoints.
+        let spread = (holders as f64 / busy).powi(2);
+        // Idle endpoints do not count: if all have to compute the prefix, the sooner the better.
+        let followers = spread * self.popular.followers(&ask.beginning, prefix_tokens) / busy;
         Outlook { tokens: ask.tokens, length, haste, prefix_tokens, followers }
     }
 
@@ -145,11 +147,11 @@ impl Fleet {
         let endpoint = self.endpoints.get_or_insert_with(&candidate.endpoint, || Endpoint::new(now, &self.priors));
         endpoint.room.set_memory(candidate.memory_tokens);
         endpoint.advance(now, others, &self.priors);
-        // A guess includes the prompts that wait there, unless the engine was found to keep nothing.
-        let most = if candidate.reported { u32::MAX } else { candidate.device_tokens };
-        let own_coming = endpoint.waiting.coming(&ask.beginning).min(most);
-        let prompt_seconds = endpoint.waiting.seconds(now) + others.wait_seconds;
         let shared_tokens = endpoint.prefixes.shared_tokens(ask);
+        // A guess includes the prompts that wait there, unless the engine was found to keep nothing.
+        let most = if candidate.reported { shared_tokens } else { shared_tokens.min(candidate.device_tokens) };
+        let own_coming = if most > 0 { endpoint.waiting.coming(&ask.beginning).min(most) } else { 0 };
+        let prompt_seconds = endpoint.waiting.seconds(now) + others.wait_seconds;
         Snapshot {
             candidate,
             rates: endpoint.rates,

@@ -143,8 +143,7 @@ impl Endpoint {
         }
         self.last = Some(ticket);
         self.in_flight += 1;
-        let own_tokens = ask.tokens - self.prefixes.shared_tokens(ask);
-        self.prefixes.add(ticket, ask);
+        let own_tokens = self.prefixes.add(ticket, ask);
         let Terms { computed_tokens, prefill_seconds, fetch_seconds, .. } = *terms;
         let due = Duration::from_secs_f64(self.waiting.least_seconds(now).max(fetch_seconds) + prefill_seconds);
         let prompt = Prompt {
@@ -231,10 +230,12 @@ impl Endpoint {
 
     /// Ages the learnt speeds until now.
     pub(super) fn fade(&mut self, now: Instant, priors: &Priors) {
-        // A decision calls this several times.
-        if self.at < now {
-            self.rates.fade(now - self.at, priors);
-            self.pace.fade(now - self.at);
+        /// Speeds fade in minutes: each decision need not do that for every endpoint.
+        const AT_ONCE: Duration = Duration::from_millis(10);
+        let elapsed = now.saturating_duration_since(self.at);
+        if elapsed >= AT_ONCE {
+            self.rates.fade(elapsed, priors);
+            self.pace.fade(elapsed);
             self.at = now;
         }
     }

@@ -41,10 +41,13 @@ impl Prefixes {
         ask.beginning.shared_tokens(neighbours.map(|prompt| &prompt.beginning)).min(ask.tokens)
     }
 
-    pub(super) fn add(&mut self, ticket: Ticket, ask: &Ask) {
+    /// Adds a prompt. Returns those of its tokens that no other one has.
+    pub(super) fn add(&mut self, ticket: Ticket, ask: &Ask) -> u32 {
         let place = self.place(&ask.beginning);
         self.sorted.insert(place, Prompt { ticket, beginning: ask.beginning.clone(), tokens: ask.tokens });
-        self.tokens = self.tokens.saturating_add_signed(self.added_by(place));
+        let added = self.added_by(place);
+        self.tokens = self.tokens.saturating_add_signed(added);
+        added.clamp(0, ask.tokens.into()) as u32
     }
 
     pub(super) fn remove(&mut self, ticket: Ticket) {

@@ -1,5 +1,6 @@
 //! Predictions of what an endpoint will have cached by a request's turn, as opposed to what it has cached now.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use weft_policy::{Ask, Beginning, Candidate, Fleet, Policy, Source};
@@ -45,6 +46,19 @@ fn a_prefix_that_is_being_computed_is_waited_for() {
     }
     let late = fleet.decide(now, &ask(4_100, 3_000), &four, 0).unwrap();
     assert_eq!(late.terms().computed_tokens, 4_100, "only the index says what is cached now");
+}
+
+#[test]
+fn a_prefix_that_all_prompts_have_is_not_waited_for_while_a_large_fleet_is_idle() {
+    let mut fleet = Fleet::new(Policy::Weft, PRIORS);
+    let start = Instant::now();
+    let many = endpoints(64, &[]);
+    let mut send = |number: u32| {
+        let now = start + number * Duration::from_millis(250);
+        fleet.decide(now, &ask(4_100, 4_000), &many, 0).unwrap().endpoint().clone()
+    };
+    let used: BTreeSet<_> = (0..12).map(&mut send).collect();
+    assert!(used.len() >= 11, "{used:?}");
 }
 
 /// What is cached now would be evicted by its turn, but not what is computed just before it.
