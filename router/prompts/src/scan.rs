@@ -9,6 +9,7 @@ mod chat;
 mod media;
 mod names;
 mod retention;
+mod string;
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -16,7 +17,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
-use memchr::{memchr, memchr_iter, memmem};
+use memchr::{memchr, memmem};
 use weft_engines::pieces::Pieces;
 
 pub use self::retention::Retention;
@@ -357,10 +358,7 @@ impl<'a> Walk<'a> {
     fn string(&mut self) -> Step<&'a [u8]> {
         self.byte(b'"', "a quotation mark")?;
         let rest = &self.bytes[self.at..];
-        // An odd number of backslashes escapes the quote after them. They are counted only there, since texts have many
-        // more escapes than quotes.
-        let ends = |quote: &usize| rest[..*quote].iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 0;
-        let end = memchr_iter(b'"', rest).find(ends).ok_or("the end of a string")?;
+        let end = string::end(rest).ok_or("the end of a string")?;
         self.at += end + 1;
         Ok(&rest[..end])
     }
