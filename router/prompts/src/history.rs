@@ -91,7 +91,7 @@ impl History {
         let chunks = prompt.chunks();
         let chunks = &chunks[..chunks.len().min(Self::GENERATION_CHUNKS)];
         let mut generations = self.with_room(chunks.len());
-        let young = chunks.partition_point(|chunk| generations.young.get(chunk ^ space).is_some());
+        let [young, known] = generations.leading(space, chunks);
         let last = young.checked_sub(1).and_then(|last| generations.young.get(chunks[last] ^ space));
         // The last prompt with these leading chunks went to the same endpoint: they are up to date.
         let settled = if last.is_some_and(|holders| holders[0] == endpoint) { young } else { 0 };
@@ -99,11 +99,16 @@ impl History {
         let mut count = settled;
         for together in chunks[settled..].chunks(Self::CHUNKS_AT_ONCE) {
             for chunk in together {
-                generations.prefetch(chunk ^ space);
+                generations.young.prefetch(chunk ^ space);
+                if count < known {
+                    generations.old.prefetch(chunk ^ space);
+                }
             }
             for chunk in together {
                 count += 1;
-                if generations.put(chunk ^ space, endpoint) {
+                if count > known {
+                    generations.put_new(chunk ^ space, endpoint);
+                } else if generations.put(chunk ^ space, endpoint) {
                     before = count;
                 }
             }
@@ -209,7 +214,11 @@ impl Generations {
         let is_new =
             |held: &[(Number, usize)], holder: &Number| *holder != 0 && held.iter().all(|(known, _)| known != holder);
         let mut held = Vec::with_capacity(History::HOLDERS);
-        let mut count = chunks.partition_point(|chunk| self.get(chunk ^ space).is_some());
+        // The search mostly ends among the last chunks, and those behind that are written next.
+        for chunk in chunks.iter().rev().take(History::CHUNKS_AT_ONCE) {
+            self.young.prefetch(chunk ^ space);
+        }
+        let [_, mut count] = self.leading(space, chunks);
         while let Some(last) = count.checked_sub(1) {
             for holder in holders(&chunks[last]) {
                 if is_new(&held, holder) {
@@ -224,18 +233,21 @@ impl Generations {
         (held, 0)
     }
 
+    /// How many leading chunks are in the young generation, and how many in either.
+    fn leading(&self, space: u64, chunks: &[u64]) -> [usize; 2] {
+        let young = chunks.partition_point(|chunk| self.young.get(chunk ^ space).is_some());
+        let is_old = |chunk: &u64| self.old.get(chunk ^ space).is_some();
+        // Mostly, the rest is new, which takes one lookup to find out.
+        let rest = &chunks[young..];
+        [young, young + if rest.first().is_some_and(is_old) { rest.partition_point(is_old) } else { 0 }]
+    }
+
     fn get(&self, key: u64) -> Option<&Holders> {
-        self.old.prefetch(key);
         self.young.get(key).or_else(|| self.old.get(key))
     }
 
     fn get_mut(&mut self, key: u64) -> Option<&mut Holders> {
         self.young.get_mut(key).or_else(|| self.old.get_mut(key))
-    }
-
-    fn prefetch(&self, key: u64) {
-        self.young.prefetch(key);
-        self.old.prefetch(key);
     }
 
     fn have_room(&self, chunks: usize) -> bool {
@@ -251,6 +263,11 @@ impl Generations {
     fn put(&mut self, key: u64, endpoint: Number) -> bool {
         let before = || self.old.get(key).copied().unwrap_or_default();
         move_to_front(self.young.get_or_insert_with(key, before), endpoint)
+    }
+
+    /// The same for a chunk that is in neither generation.
+    fn put_new(&mut self, key: u64, endpoint: Number) {
+        self.young.get_or_insert_with(key, Holders::default)[0] = endpoint;
     }
 }
 
