@@ -1,9 +1,9 @@
 //! Metrics by tenant, for tenants that are counted by name.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use prometheus::{CounterVec, IntCounterVec, Registry};
+use prometheus::{Counter, CounterVec, IntCounter, IntCounterVec, Registry};
 use serde::Serialize;
 use weft_types::{TenantId, metrics};
 
@@ -13,7 +13,19 @@ use weft_types::{TenantId, metrics};
 pub(crate) struct Tenants {
     families: Families,
     counted_max: usize,
-    counted: Mutex<BTreeSet<TenantId>>,
+    counted: Mutex<BTreeMap<TenantId, Series>>,
+    keyless: Series,
+    others: Series,
+}
+
+/// The counters with one label.
+#[derive(Debug)]
+struct Series {
+    requests: IntCounter,
+    prompt_tokens: IntCounter,
+    output_tokens: IntCounter,
+    loaded_tokens: IntCounter,
+    saved_seconds: Counter,
 }
 
 metrics! {
@@ -55,59 +67,69 @@ impl Tenants {
 
     /// Registers the families `weft_router_tenant_*`.
     pub(super) fn register(registry: &Registry, counted_max: usize) -> Self {
-        let tenants = Self { families: Families::register(registry), counted_max, counted: Mutex::default() };
-        // Creates the series of the two fixed labels, at zero.
-        tenants.all();
-        tenants
+        let families = Families::register(registry);
+        let [keyless, others] = [Self::KEYLESS, Self::OTHERS].map(|label| Series::new(&families, label));
+        Self { families, counted_max, counted: Mutex::default(), keyless, others }
     }
 
     /// Counts a request of a tenant.
     pub(crate) fn count(&self, tenant: Option<&TenantId>) {
-        self.families.requests.with_label_values(&[self.label(tenant)]).inc();
+        self.add(tenant, |series| series.requests.inc());
     }
 
     /// Counts the tokens of a tenant's prompt and of its answer.
     pub(crate) fn used(&self, tenant: Option<&TenantId>, prompt_tokens: u32, output_tokens: u32) {
-        let label = self.label(tenant);
-        self.families.prompt_tokens.with_label_values(&[label]).inc_by(u64::from(prompt_tokens));
-        self.families.output_tokens.with_label_values(&[label]).inc_by(u64::from(output_tokens));
+        self.add(tenant, |series| {
+            series.prompt_tokens.inc_by(prompt_tokens.into());
+            series.output_tokens.inc_by(output_tokens.into());
+        });
     }
 
     /// Counts tokens of a tenant's prompt that were loaded, and the seconds that computing them would have taken.
     pub(crate) fn save(&self, tenant: Option<&TenantId>, loaded_tokens: u32, seconds: f64) {
-        let label = self.label(tenant);
-        self.families.loaded_tokens.with_label_values(&[label]).inc_by(u64::from(loaded_tokens));
-        self.families.saved_seconds.with_label_values(&[label]).inc_by(seconds.max(0.0));
+        self.add(tenant, |series| {
+            series.loaded_tokens.inc_by(loaded_tokens.into());
+            series.saved_seconds.inc_by(seconds.max(0.0));
+        });
     }
 
     /// Counts of each tenant with a name of its own here, of callers without a key, and of all others together.
     pub(crate) fn all(&self) -> Vec<TenantCounts> {
-        let named = self.counted.lock().clone();
-        let labels = named.iter().map(|tenant| tenant.name().as_str()).chain([Self::KEYLESS, Self::OTHERS]);
-        labels.map(|label| self.counts(label)).collect()
+        let counted = self.counted.lock();
+        let named = counted.iter().map(|(tenant, series)| series.counts(tenant.name().as_str()));
+        named.chain([self.keyless.counts(Self::KEYLESS), self.others.counts(Self::OTHERS)]).collect()
+    }
+
+    fn add(&self, tenant: Option<&TenantId>, add: impl FnOnce(&Series)) {
+        let Some(tenant) = tenant else { return add(&self.keyless) };
+        let mut counted = self.counted.lock();
+        if counted.len() < self.counted_max && !counted.contains_key(tenant) {
+            counted.insert(tenant.clone(), Series::new(&self.families, tenant.name().as_str()));
+        }
+        add(counted.get(tenant).unwrap_or(&self.others));
+    }
+}
+
+impl Series {
+    /// Creates the series, at zero.
+    fn new(families: &Families, label: &str) -> Self {
+        Self {
+            requests: families.requests.with_label_values(&[label]),
+            prompt_tokens: families.prompt_tokens.with_label_values(&[label]),
+            output_tokens: families.output_tokens.with_label_values(&[label]),
+            loaded_tokens: families.loaded_tokens.with_label_values(&[label]),
+            saved_seconds: families.saved_seconds.with_label_values(&[label]),
+        }
     }
 
     fn counts(&self, label: &str) -> TenantCounts {
         TenantCounts {
             tenant: label.to_owned(),
-            requests: self.families.requests.with_label_values(&[label]).get(),
-            prompt_tokens: self.families.prompt_tokens.with_label_values(&[label]).get(),
-            output_tokens: self.families.output_tokens.with_label_values(&[label]).get(),
-            loaded_tokens: self.families.loaded_tokens.with_label_values(&[label]).get(),
-            saved_seconds: self.families.saved_seconds.with_label_values(&[label]).get(),
+            requests: self.requests.get(),
+            prompt_tokens: self.prompt_tokens.get(),
+            output_tokens: self.output_tokens.get(),
+            loaded_tokens: self.loaded_tokens.get(),
+            saved_seconds: self.saved_seconds.get(),
         }
-    }
-
-    fn label<'t>(&self, tenant: Option<&'t TenantId>) -> &'t str {
-        match tenant {
-            None => Self::KEYLESS,
-            Some(tenant) if self.has_label(tenant) => tenant.name().as_str(),
-            Some(_) => Self::OTHERS,
-        }
-    }
-
-    fn has_label(&self, tenant: &TenantId) -> bool {
-        let mut counted = self.counted.lock();
-        counted.contains(tenant) || counted.len() < self.counted_max && counted.insert(tenant.clone())
     }
 }
