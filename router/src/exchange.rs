@@ -199,7 +199,7 @@ impl Exchange {
 
     /// Its id, once an endpoint was picked for it.
     pub(crate) fn request(&self) -> Option<String> {
-        Some(self.sent.as_ref()?.record.lock().request.clone())
+        Some(self.sent.as_ref()?.record.lock().request.to_string())
     }
 
     /// Other endpoints that it could have gone to, the cheapest first.

@@ -2,6 +2,9 @@
 //!
 //! A record has the decision, what was predicted, and what happened. Of the prompt, it has counts and fingerprints, but
 //! no text. Records are bounded in number and in bytes; the oldest are dropped first.
+//!
+//! A record has few allocations of its own. They outlive thousands of requests, so the allocator would hand their memory,
+//! which is in no processor cache by then, to each short-lived one of a similar size.
 
 mod miss;
 mod trace;
@@ -14,6 +17,7 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use smallvec::SmallVec;
 use weft_engines::endpoint::Number;
 use weft_engines::outcome::Outcome;
 use weft_engines::residency::OnNode;
@@ -23,6 +27,7 @@ use weft_types::{EndpointId, NodeId, TenantId};
 
 use self::miss::diagnose;
 use crate::prompt_summary::PromptSummary;
+use crate::request_id::RequestId;
 use crate::usage::Usage;
 
 /// The last decisions.
@@ -42,12 +47,12 @@ pub(crate) type Entry = Arc<Mutex<Record>>;
 /// One request, from its first decision to its end.
 #[derive(Debug)]
 pub(crate) struct Record {
-    pub(crate) request: String,
+    pub(crate) request: RequestId,
     /// The client's own id for the request, which is passed on to the engine: `x-request-id`.
     pub(crate) clients_id: Option<String>,
     /// When the whole body had arrived.
     pub(crate) at: Instant,
-    pub(crate) model: String,
+    pub(crate) model: Arc<str>,
     pub(crate) tenant: Option<TenantId>,
     pub(crate) prompt: PromptSummary,
     /// How old the index was; `None`: there is none.
@@ -58,7 +63,7 @@ pub(crate) struct Record {
     pub(crate) there: Arc<[Number]>,
     /// Those of `there` whose node was gone.
     pub(crate) without_node: Vec<Number>,
-    pub(crate) attempts: Vec<Attempt>,
+    pub(crate) attempts: SmallVec<[Attempt; 1]>,
     /// Time from `at` to the first byte of a streamed answer.
     pub(crate) ttft: Option<Duration>,
     pub(crate) usage: Option<Usage>,
@@ -96,16 +101,23 @@ pub(crate) struct Attempt {
     pub(crate) number: Number,
     /// The endpoints that were not picked, the cheapest first.
     pub(crate) others: Vec<Considered>,
-    /// What the node of each has of the prompt, by tier: of the picked one first, then of `others`.
-    pub(crate) on_nodes: Vec<OnNode>,
+    /// What else is known of each: of the picked one first, then of `others`.
+    pub(crate) caches: SmallVec<[Caches; 8]>,
     /// Number of endpoints that were not picked and are not in `others`.
     pub(crate) left_out: usize,
-    /// Endpoints whose engines do not report their caches: what they have is estimated from what they were sent.
-    pub(crate) guessed: Vec<EndpointId>,
     pub(crate) beta: f64,
     /// Time from `at` to the decision.
     pub(crate) took: Duration,
     pub(crate) failed: Option<String>,
+}
+
+/// What is known of an endpoint's caches, beside its cost.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Caches {
+    /// What its node has of the prompt, by tier.
+    pub(crate) on_node: OnNode,
+    /// Its engine does not report its cache, and is assumed to have what it was sent of the prompt before.
+    pub(crate) is_guess: bool,
 }
 
 impl Attempt {
@@ -115,8 +127,7 @@ impl Attempt {
     pub(crate) fn new(
         decision: Decision,
         number: Number,
-        on_node: impl Fn(&EndpointId) -> OnNode,
-        guessed: Vec<EndpointId>,
+        caches: impl Fn(&EndpointId) -> Caches,
         took: Duration,
     ) -> Self {
         let Decision { picked, considered: mut others, beta, .. } = decision;
@@ -129,21 +140,26 @@ impl Attempt {
             others.shrink_to_fit();
         }
         others.sort_by(by_cost);
-        let on_nodes = once(&picked).chain(&others).map(|one| on_node(&one.endpoint)).collect();
-        Self { picked, number, others, on_nodes, left_out, guessed, beta, took, failed: None }
+        let caches = once(&picked).chain(&others).map(|one| caches(&one.endpoint)).collect();
+        Self { picked, number, others, caches, left_out, beta, took, failed: None }
+    }
+
+    /// The picked endpoint, and then the others.
+    fn considered(&self) -> impl Iterator<Item = (&Considered, &Caches)> {
+        once(&self.picked).chain(&self.others).zip(&self.caches)
     }
 
     fn as_json(&self) -> Value {
-        let mut stood = once(&self.picked).chain(&self.others).zip(&self.on_nodes).map(|(one, on_node)| {
+        let mut stood = self.considered().map(|(one, caches)| {
             let mut one = json!(one);
-            one["on_node"] = json!(on_node);
+            one["on_node"] = json!(caches.on_node);
             one
         });
         let picked = stood.next();
         let others = stood.collect::<Vec<_>>();
-        // Without endpoints that were paused or are left out.
-        let is_shown = |name: &&EndpointId| once(&self.picked).chain(&self.others).any(|one| one.endpoint == **name);
-        let guessed: Vec<_> = self.guessed.iter().filter(is_shown).collect();
+        let guessed = self.considered().filter(|(_, caches)| caches.is_guess);
+        let mut guessed: Vec<_> = guessed.map(|(one, _)| &one.endpoint).collect();
+        guessed.sort();
         json!({
             "picked": picked, "others": others, "left_out": self.left_out, "beta": self.beta,
             "decision_seconds": self.took.as_secs_f64(), "failed": self.failed, "guessed": guessed,
@@ -167,7 +183,7 @@ impl Record {
     pub(crate) fn add_attempt(&mut self, attempt: Attempt) {
         if let [_, .., between] = &mut self.attempts[..] {
             between.left_out += std::mem::take(&mut between.others).len();
-            between.on_nodes.truncate(1);
+            between.caches.truncate(1);
         }
         self.attempts.push(attempt);
     }
@@ -180,14 +196,13 @@ impl Record {
         attempt.failed = Some(if is_picked { reason.to_owned() } else { format!("{endpoint}: {reason}") });
     }
 
-    /// Upper estimate of the record's size, without `there`. It has room for a second attempt; further ones add little.
+    /// Upper estimate of the record's size, without `there` and `model`. It has room for a second attempt; further ones add little.
     fn bytes(&self) -> usize {
         let considered: usize = self.attempts.iter().map(|attempt| attempt.others.len() + 1).sum();
         size_of::<Self>()
             + size_of_val(self.prompt.fingerprints.chunks())
             + size_of_val(&*self.without_node)
-            + 2 * considered * (size_of::<Considered>() + size_of::<OnNode>())
-            + self.model.len()
+            + 2 * considered * (size_of::<Considered>() + size_of::<Caches>())
     }
 }
 
@@ -216,15 +231,13 @@ impl Explain {
     pub(crate) fn keep(&self, mut record: Record) -> Entry {
         // The old records are freed only after the lock is released.
         let mut bytes = record.bytes();
-        let mut old = Vec::new();
+        let mut old = SmallVec::<[_; 1]>::new();
         let mut ring = self.0.lock();
-        // Shares the list with the previous record if it is the same: there may be thousands of endpoints, and they
-        // rarely change.
-        let last = ring.records.back().and_then(|(last, _)| last.try_lock()).map(|last| Arc::clone(&last.there));
-        match last.filter(|last| *last == record.there) {
-            Some(same) => record.there = same,
-            None => bytes += size_of_val(&*record.there),
-        }
+        // The model and its endpoints rarely change, and there may be thousands of these.
+        let last = ring.records.back().and_then(|(last, _)| last.try_lock());
+        bytes += share(&mut record.there, last.as_ref().map(|last| &last.there));
+        bytes += share(&mut record.model, last.as_ref().map(|last| &last.model));
+        drop(last);
         let entry = Arc::new(Mutex::new(record));
         ring.bytes += bytes;
         ring.records.push_back((Arc::clone(&entry), bytes));
@@ -263,7 +276,7 @@ impl Explain {
         Some(json!({
             "request": record.request,
             "age_seconds": record.at.elapsed().as_secs_f64(),
-            "model": record.model,
+            "model": *record.model,
             "tenant": record.tenant,
             "prompt": { "tokens": record.prompt.tokens, "counted": record.prompt.counted },
             "index_age_seconds": record.index_age.map(|age| age.as_secs_f64()),
@@ -293,6 +306,13 @@ fn ambiguous(request: &str, count: usize) -> Value {
     json!({ "request": request, "error": says, "missed": [{ "reason": "ambiguous", "says": says }] })
 }
 
+/// Replaces a value with that of the last record, if they are equal. Returns the bytes that it takes of its own.
+fn share<T: PartialEq + ?Sized>(own: &mut Arc<T>, last: Option<&Arc<T>>) -> usize {
+    let Some(same) = last.filter(|last| **last == *own) else { return size_of_val(&**own) };
+    *own = Arc::clone(same);
+    0
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use weft_policy::{Overlap, Terms};
@@ -318,9 +338,8 @@ pub(crate) mod tests {
             picked: considered(endpoint, overlap, reused),
             number: if endpoint == "gone" { 2 } else { 1 },
             others: Vec::new(),
-            on_nodes: Vec::new(),
+            caches: SmallVec::from_elem(Caches::default(), 2),
             left_out: 0,
-            guessed: Vec::new(),
             beta: 0.0,
             took: Duration::ZERO,
             failed: None,
@@ -329,17 +348,17 @@ pub(crate) mod tests {
 
     pub(crate) fn record(request: &str) -> Record {
         Record {
-            request: request.to_owned(),
+            request: request.parse().unwrap(),
             clients_id: None,
             at: Instant::now(),
-            model: "m".to_owned(),
+            model: "m".into(),
             tenant: None,
             prompt: summary(0),
             index_age: None,
             handed_over: None,
             there: Arc::default(),
             without_node: Vec::new(),
-            attempts: Vec::new(),
+            attempts: SmallVec::new(),
             ttft: None,
             usage: None,
             loaded_tokens: 0,

@@ -61,6 +61,7 @@ use crate::explain::Explain;
 use crate::metrics::Metrics;
 use crate::refusal::{Api, Refusal};
 use crate::relay::Relay;
+use crate::request_id::{self, RequestId};
 use crate::traces::Traces;
 
 pub(crate) const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-weft-request-id");
@@ -117,7 +118,7 @@ impl Gateway {
 
     /// Answers one request; errors become responses, too. Dropping the future cancels the request, at the engine too.
     pub(crate) async fn serve(&self, head: &mut request::Parts, body: Incoming) -> Response<Watched> {
-        let id = new_id();
+        let id = request_id::new();
         let mut line = LogLine::begin(&id, head);
         let answer = self.respond(id, head, body, &mut line).await;
         Watched::of(answer, line)
@@ -125,7 +126,7 @@ impl Gateway {
 
     async fn respond(
         &self,
-        id: String,
+        id: RequestId,
         head: &mut request::Parts,
         body: Incoming,
         line: &mut Option<Box<LogLine>>,
@@ -169,7 +170,7 @@ impl Gateway {
     async fn forward(
         &self,
         visit: &mut Visit,
-        id: String,
+        id: RequestId,
         head: &mut request::Parts,
         body: Incoming,
         line: &mut Option<Box<LogLine>>,
@@ -188,7 +189,7 @@ impl Gateway {
     async fn route(
         &self,
         visit: &mut Visit,
-        id: String,
+        id: RequestId,
         head: &mut request::Parts,
         body: Incoming,
         line: &mut Option<Box<LogLine>>,
@@ -245,11 +246,6 @@ impl Gateway {
         let relay = relay.with_creation(creation);
         Response::from_parts(head, Either::Right(relay))
     }
-}
-
-/// Generates a request id, which `weft explain` and the log use.
-pub(crate) fn new_id() -> String {
-    format!("{:016x}", rand::random::<u64>())
 }
 
 fn is_web_socket(upgrade: &HeaderValue) -> bool {

@@ -46,6 +46,7 @@ mod other_routers;
 mod prompt_summary;
 mod refusal;
 mod relay;
+mod request_id;
 mod router;
 mod sent_request;
 mod server;

@@ -169,7 +169,7 @@ impl Trace {
         let Some(record) = record else { return };
         let tokens = |name, tokens: u32| KeyValue::new(name, i64::from(tokens));
         span.set_attributes([
-            KeyValue::new("weft.request", record.request.clone()),
+            KeyValue::new("weft.request", record.request.to_string()),
             KeyValue::new("gen_ai.request.model", record.model.clone()),
             tokens("weft.prompt_tokens", record.prompt.tokens),
         ]);

@@ -160,8 +160,10 @@ impl Prompt {
     }
 
     /// Leading tokens in the tiers of an endpoint's node, by tier.
-    pub fn by_tier(&self, served: &Served) -> OnNode {
-        let holdings = self.holdings(served).zip(served.node.as_ref());
+    pub fn by_tier(&self, model: &Model, endpoint: &EndpointId) -> OnNode {
+        // Without an index, the endpoint need not be searched.
+        let served = if self.under.is_empty() { None } else { model.served_by(endpoint) };
+        let holdings = served.and_then(|served| self.holdings(served).zip(served.node.as_ref()));
         holdings.map(|(holdings, node)| holdings.by_tier(node)).unwrap_or_default()
     }
 

@@ -43,7 +43,7 @@ fn waiting(records: &[Entry]) -> Vec<Value> {
         {
             waiting.push(json!({
                 "request": record.request,
-                "model": record.model,
+                "model": *record.model,
                 "tenant": record.tenant,
                 "node": waits.node,
                 "blocks": waits.blocks,
@@ -108,7 +108,7 @@ impl Sums {
         json!({
             "request": record.request,
             "age_seconds": record.at.elapsed().as_secs_f64(),
-            "model": record.model,
+            "model": *record.model,
             "tenant": record.tenant,
             "prompt_tokens": reported.map_or(record.prompt.tokens, |(prompt_tokens, _)| prompt_tokens),
             "hit_tokens": reported.map(|(_, hit_tokens)| hit_tokens),

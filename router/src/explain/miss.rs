@@ -11,7 +11,7 @@ use weft_prompts::fingerprints::Fingerprints;
 use weft_prompts::prompt::Prompts;
 use weft_types::{ByteSize, EndpointId};
 
-use super::{Attempt, Entry, Record};
+use super::{Attempt, Caches, Entry, Record};
 
 /// One reason why tokens of a prompt were not reused.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -270,12 +270,11 @@ pub(super) fn diagnose(record: &Entry, earlier: &[Entry]) -> Vec<Miss> {
 fn other_tokens(record: &Record, attempt: &Attempt) -> Option<Miss> {
     let engine = record.usage.map(|usage| usage.prompt_tokens);
     let router = record.prompt.tokens;
-    let indexed = |one: &Considered| {
-        let is_guess = attempt.guessed.contains(&one.endpoint);
-        let device_tokens = if is_guess { 0 } else { one.overlap.device_tokens };
+    let indexed = |(one, caches): (&Considered, &Caches)| {
+        let device_tokens = if caches.is_guess { 0 } else { one.overlap.device_tokens };
         device_tokens.max(one.overlap.local_tokens).max(one.overlap.peer_tokens)
     };
-    let alike = attempt.others.iter().chain([&attempt.picked]).map(indexed).max().unwrap_or(0);
+    let alike = attempt.considered().map(indexed).max().unwrap_or(0);
     let differs = record.prompt.is_misread || engine.is_some_and(|engine| engine != router);
     differs.then_some(Miss::OtherTokens { engine, router, alike })
 }
@@ -311,7 +310,9 @@ fn unlisted(record: &Record, listed: u32, earlier: &[Entry]) -> Miss {
     match (ours, theirs) {
         (_, (tokens, true)) if more(tokens) => Miss::OtherSalt { tokens },
         (_, (tokens, false)) if more(tokens) => Miss::OtherTenant { tokens },
-        (Some((same_tokens @ 1.., entry)), _) => Miss::Differs { request: entry.lock().request.clone(), same_tokens },
+        (Some((same_tokens @ 1.., entry)), _) => {
+            Miss::Differs { request: entry.lock().request.to_string(), same_tokens }
+        }
         _ => Miss::NeverStored { compared },
     }
 }

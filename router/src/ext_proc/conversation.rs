@@ -30,8 +30,9 @@ use super::wire::{
 use crate::admission::PRIORITY_HEADER;
 use crate::callers::strip_keys;
 use crate::exchange::Exchange;
-use crate::gateway::{Gateway, LetIn, Routing, Visit, new_id};
+use crate::gateway::{Gateway, LetIn, Routing, Visit};
 use crate::refusal::{Api, Refusal};
+use crate::request_id;
 
 /// Where the gateway reads the picked endpoint: a header, and a name in [`NAMESPACE`].
 const DESTINATION: &str = "x-gateway-destination-endpoint";
@@ -195,7 +196,7 @@ async fn decide(
         let renamed = Scan::of(visit.surface, &asked.head.headers, &body)?.renamed(&body, model);
         body = renamed.unwrap_or(body);
     }
-    let routing = gateway.prepare(visit, new_id(), &asked.head.headers, body).await?;
+    let routing = gateway.prepare(visit, request_id::new(), &asked.head.headers, body).await?;
     pick(gateway, routing, asked.subset.as_deref(), &mut visit.exchange)
 }
 

@@ -26,6 +26,7 @@ use self::decide::Picked;
 use super::Gateway;
 use crate::exchange::Exchange;
 use crate::refusal::Refusal;
+use crate::request_id::RequestId;
 
 /// Most engines that may have begun the same request, one after the other.
 const BEGUN_MAX: usize = 2;
@@ -40,7 +41,7 @@ const ELSEWHERE_WITHIN: Duration = Duration::from_millis(20);
 
 /// A request that was parsed and admitted, ready to be sent to an engine.
 pub(crate) struct Routing {
-    pub(crate) id: String,
+    pub(crate) id: RequestId,
     /// The client's own id for the request.
     pub(super) clients_id: Option<String>,
     pub(super) caller: Arc<Caller>,
@@ -339,7 +340,7 @@ impl Gateway {
     /// Logs why an endpoint did not answer a request: always if it gets no requests for a `pause`, otherwise at most
     /// once a minute.
     fn log_failure(&self, endpoint: &Endpoint, routing: &Routing, reason: &str, pause: Option<Duration>) {
-        let request = &routing.id;
+        let request = routing.id.as_str();
         let url = &endpoint.url;
         if let Some(pause) = pause {
             warn!(request, endpoint = %endpoint.id, %url,

@@ -22,6 +22,7 @@ use super::{CLIENTS_ID_HEADER, Gateway};
 use crate::admission;
 use crate::exchange::Exchange;
 use crate::refusal::Refusal;
+use crate::request_id::RequestId;
 
 /// Longest request id of a client that is recorded, in bytes.
 const CLIENTS_ID_MAX: usize = 128;
@@ -35,7 +36,7 @@ impl Gateway {
     pub(crate) async fn prepare(
         &self,
         visit: &mut Visit,
-        id: String,
+        id: RequestId,
         headers: &HeaderMap,
         body: Bytes,
     ) -> Result<Routing, Refusal> {

@@ -7,6 +7,8 @@ use parking_lot::Mutex;
 use weft_policy::Overlap;
 use weft_types::BlockSize;
 
+use smallvec::smallvec;
+
 use super::super::tests::{attempt, considered, record};
 use super::*;
 use crate::prompt_summary::PromptSummary;
@@ -35,7 +37,7 @@ impl Sample {
             },
             index_age: Some(Duration::from_millis(10)),
             there: Arc::new([1]),
-            attempts: vec![attempt(endpoint, Overlap::default(), 0)],
+            attempts: smallvec![attempt(endpoint, Overlap::default(), 0)],
             ended: Some((Outcome::Answered, Duration::from_secs(1))),
             ..record(&format!("r{number}"))
         })));
@@ -124,19 +126,19 @@ fn a_different_token_count_is_the_first_reason() {
     let mut sample = sample();
     sample.asked(0, "a", 640, "e1");
     sample.asked(10, "a", 640, "e2");
-    let found = |prompt_tokens, guessed: Option<&str>| {
+    let found = |prompt_tokens, is_guess| {
         sample.last(|record| {
             let overlap = Overlap { device_tokens: 192, ..Overlap::default() };
-            let guessed = guessed.iter().map(|name| name.parse().unwrap()).collect();
-            record.attempts = vec![Attempt { guessed, ..attempt("e2", overlap, 192) }];
+            record.attempts[0] = attempt("e2", overlap, 192);
+            record.attempts[0].caches[0].is_guess = is_guess;
             record.usage = Some(Usage { prompt_tokens, cached_tokens: None });
         })
     };
-    let evicted = found(640, None);
+    let evicted = found(640, false);
     assert!(matches!(&evicted[..], [Miss::Unlisted { why: Why::Evicted, .. }]), "{evicted:?}");
-    for (guessed, alike) in [(None, 192), (Some("e2"), 0)] {
+    for (is_guess, alike) in [(false, 192), (true, 0)] {
         let other = Miss::OtherTokens { engine: Some(642), router: 640, alike };
-        assert_eq!(found(642, guessed), [&[other][..], &evicted].concat());
+        assert_eq!(found(642, is_guess), [&[other][..], &evicted].concat());
     }
 }
 
@@ -205,7 +207,7 @@ fn listed_tokens_are_missed_if_they_cost_too_much_or_their_holder_failed() {
     assert_eq!(uncounted, [Miss::NotCounted]);
     let failed = sample.last(|record| {
         let device = Overlap { device_tokens: 640, ..Overlap::default() };
-        record.attempts = vec![attempt("e3", device, 640), attempt("e1", Overlap::default(), 0)];
+        record.attempts = smallvec![attempt("e3", device, 640), attempt("e1", Overlap::default(), 0)];
     });
     assert_eq!(failed, [Miss::HolderFailed { endpoint: "e3".parse().unwrap(), tokens: 640 }]);
 }

@@ -14,7 +14,7 @@ use weft_types::EndpointId;
 
 use super::{Gateway, Routing};
 use crate::exchange::{Booking, Exchange};
-use crate::explain::{Attempt, Record};
+use crate::explain::{Attempt, Caches, Record};
 use crate::prompt_summary::PromptSummary;
 use crate::sent_request::{SentRequest, SentTo};
 
@@ -30,14 +30,14 @@ pub(crate) struct Picked<'r> {
     /// yet to record this request.
     sent_before: Option<usize>,
     /// `None` once they are recorded.
-    reasons: Option<Reasons>,
+    reasons: Option<Reasons<'r>>,
 }
 
 /// Why an endpoint was picked.
-struct Reasons {
+struct Reasons<'r> {
     decision: Decision,
-    /// Endpoints that are only assumed to have part of the prompt, since it was sent to them before.
-    guessed: Vec<EndpointId>,
+    /// Endpoints that are only assumed to have part of the prompt, since it was sent to them before. In order.
+    guessed: Vec<&'r EndpointId>,
     at: Instant,
 }
 
@@ -63,7 +63,7 @@ impl Gateway {
         }
         let served = model.served_by(decision.endpoint())?;
         debug!(
-            request = id, model = %model.name, tokens = prompt.tokens, endpoint = %decision.endpoint(), beta = decision.beta,
+            request = id.as_str(), model = %model.name, tokens = prompt.tokens, endpoint = %decision.endpoint(), beta = decision.beta,
             considered = ?decision.considered, "routed"
         );
         self.prompts.sent(prompt, served);
@@ -94,10 +94,11 @@ impl Gateway {
             stored,
             has_failed: false,
         };
-        let on_node = |endpoint: &EndpointId| {
-            routing.model.served_by(endpoint).map(|served| routing.prompt.by_tier(served)).unwrap_or_default()
+        let caches = |endpoint: &EndpointId| Caches {
+            on_node: routing.prompt.by_tier(&routing.model, endpoint),
+            is_guess: guessed.binary_search(&endpoint).is_ok(),
         };
-        let attempt = Attempt::new(decision, picked.number, on_node, guessed, to.took);
+        let attempt = Attempt::new(decision, picked.number, caches, to.took);
         if let Some(sent) = &mut exchange.sent {
             self.metrics.overall.retries.inc();
             sent.sent_again(to, attempt);
@@ -115,7 +116,7 @@ impl Gateway {
         &self,
         routing: &'r Routing,
         except: impl Fn(&Endpoint) -> bool,
-    ) -> (Vec<Candidate<'r>>, Vec<EndpointId>) {
+    ) -> (Vec<Candidate<'r>>, Vec<&'r EndpointId>) {
         let Routing { model, prompt, .. } = routing;
         let mut held: Vec<_> = model.served.iter().map(|served| prompt.on_device(served)).collect();
         let mut guessed = Vec::new();
@@ -126,7 +127,7 @@ impl Gateway {
                 if held.is_none() {
                     // Of a misread prompt, the index may still have the beginning.
                     *held = Some(served.endpoint.keeps(sent).max(prompt.listed_on_device(served)));
-                    guessed.extend((sent > 0).then(|| served.endpoint.id.clone()));
+                    guessed.extend((sent > 0).then_some(&served.endpoint.id));
                 }
             }
         }
@@ -222,17 +223,17 @@ impl Routing {
         });
         let there = there.collect();
         Record {
-            request: self.id.clone(),
+            request: self.id,
             clients_id: self.clients_id.clone(),
             at: self.body_read_at,
-            model: self.model.name.clone(),
+            model: self.model.name.as_str().into(),
             tenant: self.caller.tenant.clone(),
             prompt: self.prompt_summary(),
             index_age,
             handed_over: self.prompt.handed_over.clone(),
             there,
             without_node,
-            attempts: vec![attempt],
+            attempts: [attempt].into(),
             ttft: None,
             usage: None,
             loaded_tokens: 0,
