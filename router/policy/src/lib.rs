@@ -27,8 +27,8 @@
 //! - The first token counts eight times, because nobody can read before it.
 //! - For each request that waits at k, two more are likely to wait behind this one: queues that have formed grow. *Those
 //!   that wait* are counted by the time that their prompts take, so a queue of a few long prompts counts like one of many
-//!   short ones.
-//! - No weight is critical: half or twice as much makes little difference.
+//!   short ones. If k gets several requests in each step, those of the last few steps count at least.
+//! - The weights were chosen in the simulator, and checked on random fleets that they were not chosen for.
 //! - Of what is not in device memory, k computes, loads from its node or fetches from a peer whatever costs least.
 //! - Device memory counts as it will be when the request has its turn. The requests ahead of it will have evicted part
 //!   of what is cached now. But a prefix that the prompt shares with one of them will be cached by then, so a second

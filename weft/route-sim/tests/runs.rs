@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows where a test failed")]
 
-use weft_route_sim::{Engine, Host, NAMES, Run, Setup, Turn, Workload, rule, simulate};
+use weft_route_sim::{Engine, Host, NAMES, Run, Setup, Traffic, Turn, Workload, fleets, rule, simulate};
 
 /// Sessions with growing prompts that share their first block. Requests arrive every `gap_s` seconds.
 fn sessions(count: u64, turns: u64, gap_s: f64) -> Workload {
@@ -142,4 +142,13 @@ fn a_hot_prefix_is_spread_as_evenly_if_first_tokens_are_not_seen() {
         assert!(run.imbalance() < 1.1, "{}", run.imbalance());
         assert!(run.mean_s() < 1.1 * runs[0].mean_s(), "{} {}", run.mean_s(), runs[0].mean_s());
     }
+}
+
+/// Round robin makes all steps equally long, which is best here.
+#[test]
+fn engines_that_get_several_short_prompts_in_each_step_get_them_evenly() {
+    let (_, setup) = fleets().into_iter().find(|(name, _)| *name == "8 H100").unwrap();
+    let workload = Traffic::ALL[0].workload(&setup, 1.1, 12.0, 1);
+    let [ours, evenly] = ["weft", "round-robin"].map(|name| run(name, &setup, &workload).mean_s());
+    assert!(ours < 1.04 * evenly, "{ours} {evenly}");
 }

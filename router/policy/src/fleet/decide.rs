@@ -33,6 +33,8 @@ pub(super) struct Snapshot<'c, 'a> {
     waiting: u32,
     /// Seconds until their prompts are computed.
     prompt_seconds: f64,
+    /// Requests that count as waiting in any case, because they were sent lately.
+    burst: f64,
     /// Tokens of context that run there.
     context_tokens: f64,
     /// Seconds that are left of the step that is under way.
@@ -106,7 +108,8 @@ impl Fleet {
             let nodes = snapshot.candidate.nodes;
             let search = || Holders::new(nodes, |node| self.links.sends_in(now, node));
             let holders = holders.entry(nodes.as_ptr()).or_insert_with(search);
-            self.consider(now, &outlook, snapshot, holders, waiting_per_second * snapshot.prompt_seconds)
+            let waiting = snapshot.burst.max(waiting_per_second * snapshot.prompt_seconds);
+            self.consider(now, &outlook, snapshot, holders, waiting)
         };
         let considered = snapshots.iter().map(consider).collect();
         Weighed { snapshots, considered, outlook }
@@ -161,6 +164,7 @@ impl Fleet {
             waiting: endpoint.waiting.count().saturating_add(others.waiting),
             context_tokens: endpoint.context_tokens(ask.tokens.into()),
             prompt_seconds,
+            burst: endpoint.burst(now),
             step_seconds: endpoint.rest_of_step(now),
             others_wait: others.waiting > 0,
             copies: endpoint.copies.weight(now, candidate.tier_tokens),

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::arrivals::Arrivals;
 use super::prefixes::Prefixes;
 use super::room::{Demand, Held, Room};
 use super::running::Running;
@@ -29,6 +30,7 @@ pub(super) struct Endpoint {
     stepped: Option<Instant>,
     pub(super) in_flight: u32,
     pub(super) waiting: WaitingPrompts,
+    arrivals: Arrivals,
     running: Running,
     pub(super) room: Room,
     pub(super) prefixes: Prefixes,
@@ -65,6 +67,7 @@ impl Endpoint {
             stepped: None,
             in_flight: 0,
             waiting: WaitingPrompts::new(now),
+            arrivals: Arrivals::new(now),
             running: Running::new(now),
             room: Room::default(),
             prefixes: Prefixes::default(),
@@ -86,7 +89,7 @@ impl Endpoint {
         self.fade(now, priors);
         self.others = others;
         self.running.advance(now, &self.step, f64::from(others.in_flight.saturating_sub(others.waiting)));
-        let tolerated = Self::LATE_STEPS * self.step.seconds(self.context_tokens(0.0));
+        let tolerated = Self::LATE_STEPS * self.step_seconds();
         let tolerated = Duration::try_from_secs_f64(tolerated).unwrap_or(Duration::MAX);
         // Until its answers have shown its speed, the predictions are too uncertain.
         let is_known = self.pace.is_known() && !self.running.is_idle();
@@ -99,11 +102,21 @@ impl Endpoint {
         self.running.context_tokens(typical)
     }
 
+    /// Duration of a step with what runs there.
+    fn step_seconds(&self) -> f64 {
+        self.step.seconds(self.context_tokens(0.0))
+    }
+
+    /// Requests that it was sent lately, beyond one for each step.
+    pub(super) fn burst(&self, now: Instant) -> f64 {
+        self.arrivals.surplus(now, self.step_seconds())
+    }
+
     /// Seconds that are left of a step that was seen to begin.
     pub(super) fn rest_of_step(&self, now: Instant) -> f64 {
         let is_busy = self.in_flight > 0 || self.others.in_flight > 0;
         let Some(stepped) = self.stepped.filter(|_| is_busy) else { return 0.0 };
-        (self.step.seconds(self.context_tokens(0.0)) - now.saturating_duration_since(stepped).as_secs_f64()).max(0.0)
+        (self.step_seconds() - now.saturating_duration_since(stepped).as_secs_f64()).max(0.0)
     }
 
     /// All requests there, including those of other routers.
@@ -143,6 +156,7 @@ impl Endpoint {
         }
         self.last = Some(ticket);
         self.in_flight += 1;
+        self.arrivals.add(now, self.step_seconds());
         let own_tokens = self.prefixes.add(ticket, ask);
         let Terms { computed_tokens, prefill_seconds, fetch_seconds, .. } = *terms;
         let due = Duration::from_secs_f64(self.waiting.least_seconds(now).max(fetch_seconds) + prefill_seconds);
@@ -251,7 +265,7 @@ impl Endpoint {
         match (terms.local_tokens, terms.peer_tokens) {
             (0, 0) if !routed.may_block => {
                 // Its own step, and on average half of the one that was under way.
-                let steps_seconds = 1.5 * self.step.seconds(self.context_tokens(0.0));
+                let steps_seconds = 1.5 * self.step_seconds();
                 let work = computed.map(|tokens| priors.work(routed.tokens, tokens));
                 self.rates.prefill.observe_between(work, beyond(took, steps_seconds));
             }
