@@ -20,14 +20,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use serde_json::json;
 
 use self::chats::{Chats, Shape};
 use self::cores::Cores;
 use self::engines::Engines;
 use self::load::{Load, Seen};
-use self::proxies::{Kind, Proxy, Rival, has_haproxy, policy};
+use self::proxies::{Kind, Others, Proxy, Rival, has_haproxy, policy};
 use super::measure::Effort;
 use super::outcome::Bar;
 use super::peers::ensure_installed;
@@ -44,6 +44,9 @@ pub(crate) struct RouterArgs {
     /// (`make peers`).
     #[arg(long, value_name = "FOLDER")]
     peers: Option<PathBuf>,
+    /// Another build of the program `weft`, such as that of the last release, to measure its router too.
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
     /// Folder of a chat model, to tokenise prompts as it does; default: as the simulated model does.
     #[arg(long)]
     model_folder: Option<PathBuf>,
@@ -64,20 +67,21 @@ const STREAM_KIB: f64 = 64.0;
 
 /// Measures beside peers.
 pub(crate) async fn run(args: RouterArgs) -> anyhow::Result<()> {
-    let RouterArgs { common, peers, model_folder } = args;
+    let RouterArgs { common, peers, baseline, model_folder } = args;
+    let others = Others { peers, baseline };
     let effort = Effort { quick: common.quick };
-    super::finish("router", super::on_a_thread(move || measure_with(effort, peers, model_folder)).await?, &common)
+    super::finish("router", super::on_a_thread(move || measure_with(effort, others, model_folder)).await?, &common)
 }
 
 /// Measures beside haproxy, where there is one.
 pub(crate) fn measure(effort: Effort) -> anyhow::Result<Measured> {
-    measure_with(effort, None, None)
+    measure_with(effort, Others::default(), None)
 }
 
-fn measure_with(effort: Effort, peers: Option<PathBuf>, model: Option<PathBuf>) -> anyhow::Result<Measured> {
-    let groups = groups(peers.as_deref())?;
+fn measure_with(effort: Effort, others: Others, model: Option<PathBuf>) -> anyhow::Result<Measured> {
+    let groups = groups(&others)?;
     let kinds = groups.concat();
-    let bench = Bench::new(effort, peers.unwrap_or_default(), model)?;
+    let bench = Bench::new(effort, others, model)?;
     let mut figures = vec![Figures::default(); kinds.len()];
     for _ in 0..if effort.quick { 1 } else { 3 } {
         let mut rest = &mut figures[..];
@@ -98,13 +102,18 @@ fn measure_with(effort: Effort, peers: Option<PathBuf>, model: Option<PathBuf>) 
     Ok(Measured { params: params(said), bars })
 }
 
-/// What is measured: our router, haproxy if it is installed, and all others if their folder was given. Those of a group
+/// What is measured: our router, haproxy if it is installed, and the others that were given. Those of a group
 /// run at the same time and take turns.
-fn groups(peers: Option<&Path>) -> anyhow::Result<Vec<Vec<Kind>>> {
+fn groups(others: &Others) -> anyhow::Result<Vec<Vec<Kind>>> {
     let mut groups = vec![vec![Kind::Approximate], vec![Kind::Exact]];
     groups[0].extend(has_haproxy().then_some(Kind::Haproxy));
     groups.extend(FLEETS.map(|count| vec![Kind::Fleet(count)]));
-    if let Some(folder) = peers {
+    if let Some(program) = &others.baseline {
+        ensure!(program.is_file(), "there is no file {}: expected a build of the program weft", program.display());
+        groups[0].push(Kind::Baseline { is_exact: false });
+        groups[1].push(Kind::Baseline { is_exact: true });
+    }
+    if let Some(folder) = &others.peers {
         ensure_installed(
             Rival::ALL.map(|rival| rival.peer.program(folder)).into_iter().chain([dynamo::program(folder)]),
         )?;
@@ -120,7 +129,7 @@ struct Bench {
     engines: Engines,
     folder: tempfile::TempDir,
     model: PathBuf,
-    peers: PathBuf,
+    others: Others,
     busy: Load,
     calm: Load,
     /// Streams with pauses between their events.
@@ -136,7 +145,7 @@ struct Bench {
 }
 
 impl Bench {
-    fn new(effort: Effort, peers: PathBuf, model: Option<PathBuf>) -> anyhow::Result<Self> {
+    fn new(effort: Effort, others: Others, model: Option<PathBuf>) -> anyhow::Result<Self> {
         let cores = Cores::new();
         let warm = Duration::from_millis(200);
         let window = Duration::from_millis(if effort.quick { 500 } else { 1000 });
@@ -151,7 +160,7 @@ impl Bench {
             engines: Engines::start(cores, ENGINES)?,
             model: model.map_or_else(|| shipped_model(folder.path()), Ok)?,
             folder,
-            peers,
+            others,
             calm: Load { rate: Some(CALM_RATE), ..busy.clone() },
             paced: streaming(PAUSE_MS, 64),
             unpaced: streaming(0, 256),
@@ -166,7 +175,7 @@ impl Bench {
     /// Starts a group and puts each load on its members in turns.
     fn round(&self, group: &[Kind], figures: &mut [Figures]) -> anyhow::Result<()> {
         let start = |kind: &Kind| {
-            Proxy::start(*kind, &self.engines.addrs, self.folder.path(), &self.model, &self.peers, self.cores)
+            Proxy::start(*kind, &self.engines.addrs, self.folder.path(), &self.model, &self.others, self.cores)
         };
         let proxies = group.iter().map(start).collect::<anyhow::Result<Vec<_>>>()?;
         let mut members: Vec<_> = group.iter().zip(proxies).zip(figures).collect();
@@ -280,6 +289,10 @@ fn bars(kinds: &[Kind], figures: &[Figures]) -> Vec<Bar> {
         let bar = Bar::value(format!("request_cpu_{count}_engines"), median(&fleet.requests), "us");
         bars.push(bar.against(median(&ours.requests)));
     }
+    for (id, ours, is_exact) in [("request_cpu_baseline", ours, false), ("exact_request_cpu_baseline", exact, true)] {
+        let Some(baseline) = of(Kind::Baseline { is_exact }) else { continue };
+        bars.push(Bar::paired(id, &ours.requests, &baseline.requests, "us"));
+    }
     for rival in Rival::ALL {
         let Some(theirs) = of(Kind::Rival(rival)) else { continue };
         let name = rival.peer.name.replace('-', "_");
@@ -302,10 +315,16 @@ mod tests {
     #[test]
     fn a_folder_without_the_other_routers_is_not_taken_for_none() {
         let folder = tempfile::tempdir().unwrap();
-        let error = groups(Some(folder.path())).unwrap_err().to_string();
+        let error = groups(&Others { peers: Some(folder.path().to_owned()), baseline: None }).unwrap_err().to_string();
         for program in ["vllm-router/bin/vllm-router", "sglang-router/bin/python", "dynamo/bin/python"] {
             assert!(error.contains(program), "{error}");
         }
-        assert!(!groups(None).unwrap().concat().iter().any(|kind| matches!(kind, Kind::Rival(_) | Kind::Dynamo)));
+        assert!(
+            !groups(&Others::default())
+                .unwrap()
+                .concat()
+                .iter()
+                .any(|kind| matches!(kind, Kind::Rival(_) | Kind::Dynamo))
+        );
     }
 }

@@ -24,12 +24,23 @@ pub(super) enum Kind {
     Fleet(usize),
     /// Ours, with a tokenizer.
     Exact,
+    /// Another build of ours, without a tokenizer or with one.
+    Baseline { is_exact: bool },
     /// The physical reference: it reads no body.
     Haproxy,
     /// From PyPI.
     Rival(Rival),
     /// The same, with a tokenizer.
     Dynamo,
+}
+
+/// Where the programs are that ours is compared with.
+#[derive(Default)]
+pub(super) struct Others {
+    /// Folder with other routers.
+    pub(super) peers: Option<PathBuf>,
+    /// Another build of `weft`.
+    pub(super) baseline: Option<PathBuf>,
 }
 
 /// Another router, with the policy that its users run.
@@ -83,7 +94,7 @@ impl Proxy {
         engines: &[SocketAddr],
         folder: &Path,
         model: &Path,
-        peers: &Path,
+        others: &Others,
         cores: Cores,
     ) -> anyhow::Result<Self> {
         let addrs = free_addrs(2)?;
@@ -92,8 +103,15 @@ impl Proxy {
         let log_path = folder.join(format!("{}.log", addr.port()));
         let log = fs::File::create(&log_path)?;
         let mut own_engines = None;
+        let peers = others.peers.as_deref().unwrap_or(folder);
+        let ours = |router| ours(router, kind, [addr, other], engines, folder, model);
         let mut command = match kind {
-            Kind::Approximate | Kind::Fleet(_) | Kind::Exact => ours(kind, addr, other, engines, folder, model)?,
+            Kind::Approximate | Kind::Fleet(_) | Kind::Exact => ours(role::command("router")?)?,
+            Kind::Baseline { .. } => {
+                let mut router = Command::new(others.baseline.as_ref().context("no baseline was given")?);
+                router.arg("router");
+                ours(router)?
+            }
             Kind::Haproxy => haproxy(addr, engines, folder)?,
             Kind::Rival(Rival { peer, policy, .. }) => {
                 peer.command(policy, [addr.port(), other.port()], engines, peers)
@@ -167,27 +185,31 @@ pub(super) fn has_haproxy() -> bool {
 
 /// That of our router.
 pub(super) fn policy(kind: Kind) -> &'static str {
-    if kind == Kind::Exact { "weft" } else { "approximate" }
+    if is_exact(kind) { "weft" } else { "approximate" }
 }
 
+fn is_exact(kind: Kind) -> bool {
+    matches!(kind, Kind::Exact | Kind::Baseline { is_exact: true })
+}
+
+/// Adds a configuration to the command `weft router`.
 fn ours(
+    mut command: Command,
     kind: Kind,
-    addr: SocketAddr,
-    admin: SocketAddr,
+    [addr, admin]: [SocketAddr; 2],
     engines: &[SocketAddr],
     folder: &Path,
     model: &Path,
 ) -> anyhow::Result<Command> {
     let endpoint = |(number, engine): (usize, &SocketAddr)| json!({"id": format!("engine-{number}"), "url": format!("http://{engine}"), "models": ["bench"]});
     let count = if let Kind::Fleet(count) = kind { count } else { engines.len() };
-    let models = if kind == Kind::Exact { vec![json!({"name": "bench", "folder": model})] } else { Vec::new() };
+    let models = if is_exact(kind) { vec![json!({"name": "bench", "folder": model})] } else { Vec::new() };
     let config = json!({
         "http": addr, "admin": admin, "policy": policy(kind), "models": models,
         "endpoints": engines.iter().cycle().take(count).enumerate().map(endpoint).collect::<Vec<_>>(),
     });
     let file = folder.join("router.toml");
     fs::write(&file, toml::to_string_pretty(&config)?).with_context(|| format!("cannot write {}", file.display()))?;
-    let mut command = role::command("router")?;
     command.arg("--config").arg(file).args(["--parent", &std::process::id().to_string()]).env_clear();
     Ok(command)
 }
