@@ -32,6 +32,10 @@ for n in 1 2 3 4; do
     started="$started $!"
     endpoints="$endpoints{id=\"engine-$n\",url=\"http://127.0.9.$n:8000\",models=[\"sim-8b\"]},"
 done
+# Engines that do not listen yet would get no requests for a while.
+for n in 1 2 3 4; do
+    curl -sS --retry 60 --retry-delay 1 --retry-all-errors -o /dev/null "http://127.0.9.$n:8000/health" 2>/dev/null
+done
 for policy in approximate weft; do
     [ $policy = approximate ] && models= || models="{name=\"sim-8b\",folder=\"$model\"}"
     printf '%s\n' 'http="127.0.9.9:8080"' 'admin="127.0.9.9:7421"' "policy=\"$policy\"" "models=[$models]" "endpoints=[$endpoints]" >router.toml
@@ -44,7 +48,7 @@ for policy in approximate weft; do
     curl -sS --retry 60 --retry-delay 1 --retry-all-errors -o /dev/null $url/v1/models
     "$out/release/weft" bench trace --url $url --api chat --loop closed --speed 10000 --length-scale 0.3 --requests 1000
     for part in 1 2 3 4 5 6 7 8; do
-        text=$(cat "$top"/docs/*.md | tail -c +"${part}0000" | head -c 20000 | tr -cd 'A-Za-z0-9 .,')
+        text=$(cat "$top"/docs/*.md | tail -c +"${part}0000" | head -c 20000 | tr -cd 'A-Za-z0-9 .,|' | sed 's/|/\\"/g')
         echo "{\"model\":\"sim-8b\",\"max_tokens\":16,\"messages\":[{\"role\":\"user\",\"content\":\"$text\"}]}" >chat.json
         curl -sSf --no-progress-meter -Z --parallel-max 16 -H 'content-type: application/json' -d @chat.json "$url/v1/chat/completions#[1-500]" >/dev/null
     done
