@@ -25,6 +25,11 @@ impl Arrivals {
         *self = Self { count: self.count(now, step_seconds) + 1.0, at: now };
     }
 
+    /// Only so many requests are left at the endpoint: those that have ended delay nobody.
+    pub(super) fn limit(&mut self, in_flight: u32) {
+        self.count = self.count.min(in_flight.into());
+    }
+
     /// Those beyond one for each step.
     pub(super) fn surplus(&self, now: Instant, step_seconds: f64) -> f64 {
         if self.count > Self::STEPS { (self.count(now, step_seconds) - Self::STEPS).max(0.0) } else { 0.0 }

@@ -228,6 +228,7 @@ impl Endpoint {
         self.running.go_on(now, &self.step);
         self.running.end(ticket);
         self.in_flight = self.in_flight.saturating_sub(1);
+        self.arrivals.limit(self.in_flight);
         self.waiting.answer_ended(self.in_flight > 0);
     }
 

@@ -449,6 +449,7 @@ fn an_adapter_stays_where_it_is_loaded_until_others_have_far_less_to_do() {
         fleet.ended(now, sent.ticket);
     }
     let pick = |dice| {
+        let now = now + Duration::from_millis(100 * dice);
         let decision = fleet.decide(now, &Ask { adapter: Some(7), ..ask(100) }, &cold(), dice).unwrap();
         fleet.first_token(now, decision.ticket);
         decision.endpoint().to_string()
