@@ -63,8 +63,8 @@ impl Gateway {
         }
         let served = model.served_by(decision.endpoint())?;
         debug!(
-            request = id.as_str(), model = %model.name, tokens = prompt.tokens, endpoint = %decision.endpoint(), beta = decision.beta,
-            considered = ?decision.considered, "routed"
+            request = id.as_str(), model = %model.name, tokens = prompt.tokens, endpoint = %decision.endpoint(),
+            beta = decision.beta, considered = ?decision.considered, "routed"
         );
         self.prompts.sent(prompt, served);
         self.send_hint(prompt.hint(model, served, &decision.considered[decision.picked], &routing.caller));
