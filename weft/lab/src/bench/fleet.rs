@@ -32,8 +32,8 @@ use crate::table::Table;
 
 /// Light load, 70 % of what a fleet can serve in theory, and more than that.
 const LOADS: [f64; 3] = [0.3, 0.7, 1.1];
-/// Time over which requests arrive, in seconds. It is shorter for large fleets, which have enough of them soon.
-const SPAN_S: [f64; 2] = [20.0, 60.0];
+/// Least time over which requests arrive, in seconds: large fleets have enough of them soon.
+const SPAN_MIN_S: f64 = 20.0;
 /// Number of requests that are enough.
 const REQUESTS: f64 = 3000.0;
 /// A run with fewer than half of them is repeated up to so many times. The lowest of several means is too low if they are
@@ -71,6 +71,10 @@ pub(crate) struct FleetArgs {
     /// 20 times as many.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
+    /// Most seconds over which the requests of a run arrive. Runs begin with idle engines and empty caches, so short
+    /// ones mostly show how a fleet starts. [default: 600; with `--processes`, 60]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    seconds: Option<u32>,
 }
 
 /// One kind of traffic on one fleet.
@@ -80,6 +84,7 @@ struct Cell {
     setup: Setup,
     traffic: Traffic,
     load: f64,
+    span_max_s: f64,
 }
 
 /// What a cell showed: the four figures under each policy, in seconds.
@@ -120,7 +125,8 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
     for name in &args.policy {
         ensure!(NAMES.contains(&name.as_str()), "there is no policy '{name}': expected some of {}", NAMES.join(", "));
     }
-    let mut cells = cells(args.common.quick, &args.only);
+    let seconds = args.seconds.unwrap_or(if args.processes { 60 } else { 600 });
+    let mut cells = cells(args.common.quick, &args.only, seconds.into());
     // A client does not see the first token of an answer in one piece, and `engine-sim` always tells its memory.
     cells.retain(|cell| !args.processes || cell.setup.unstreamed == 0.0 && cell.setup.tells_memory);
     ensure!(
@@ -145,12 +151,12 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
 }
 
 /// With `quick`, only the middle one of the loads.
-fn cells(quick: bool, only: &[String]) -> Vec<Cell> {
+fn cells(quick: bool, only: &[String], span_max_s: f64) -> Vec<Cell> {
     let loads = if quick { &LOADS[1..2] } else { &LOADS[..] };
     let mut cells = Vec::new();
     for (fleet, setup) in fleets() {
         for traffic in Traffic::ALL {
-            cells.extend(loads.iter().map(|load| Cell { fleet, setup, traffic, load: *load }));
+            cells.extend(loads.iter().map(|load| Cell { fleet, setup, traffic, load: *load, span_max_s }));
         }
     }
     cells.retain(|cell| only.is_empty() || only.iter().any(|part| cell.name().contains(part)));
@@ -191,7 +197,7 @@ impl Cell {
 
     /// Time over which its requests arrive, in seconds.
     fn span_s(&self) -> f64 {
-        (REQUESTS / self.requests_per_s()).clamp(SPAN_S[0], SPAN_S[1])
+        (REQUESTS / self.requests_per_s()).max(SPAN_MIN_S).min(self.span_max_s)
     }
 
     fn waits(&self, others: &[String], seeds: u64) -> anyhow::Result<Waits> {
@@ -245,7 +251,7 @@ fn measured(cells: &[Cell], waits: &[Waits], processes: bool) -> Measured {
         .zip(waits)
         .map(|(cell, waits)| {
             json!({
-                "fleet": cell.fleet, "traffic": cell.traffic.name, "load": cell.load,
+                "fleet": cell.fleet, "traffic": cell.traffic.name, "load": cell.load, "span_seconds": cell.span_s(),
                 "seconds": waits.ours_s, "best_other_seconds": waits.best_s(), "other_seconds": waits.others_s,
             })
         })
@@ -271,7 +277,7 @@ mod tests {
             ("16 H100, 2 routers alone", "one system prompt"),
             ("3 L4, speeds 0.5 1 1.5", "three applications"),
         ] {
-            let cells = cells(true, &[format!("{fleet}: {traffic}")]);
+            let cells = cells(true, &[format!("{fleet}: {traffic}")], 60.0);
             let [.., answer, _] = cells[0].waits(&others, 1).unwrap().ratios();
             assert!(answer < 1.05, "{traffic} on {fleet}: {answer}");
         }
