@@ -37,6 +37,8 @@ pub(crate) struct Exchange {
     pub(crate) several: bool,
     /// Its answer is a stream whose first token has yet to come.
     pub(crate) awaits_token: bool,
+    /// Pieces of its answer since the first token.
+    pieces: u32,
     /// Counts it at the endpoint that it was sent to.
     pub(crate) booking: Option<Booking>,
     /// The endpoint whose answer is awaited, or both endpoints of a pair; empty once an answer begins.
@@ -92,6 +94,7 @@ impl Exchange {
             model,
             several: false,
             awaits_token: false,
+            pieces: 0,
             booking: None,
             waits: [None, None],
             sent: None,
@@ -242,8 +245,13 @@ impl Exchange {
         }
     }
 
-    /// Tells the fleet how many tokens a stream has by now, from which it learns the endpoint's pace.
-    pub(crate) fn goes_on(&self, tail: &Tail) {
+    /// Another piece of the answer has passed; most hold one token. Now and then, tells the fleet how many tokens a stream
+    /// has by now.
+    pub(crate) fn goes_on(&mut self, tail: &Tail) {
+        self.pieces = self.pieces.wrapping_add(1);
+        if self.pieces != Fleet::COUNTED_FIRST && !self.pieces.is_multiple_of(Fleet::COUNTED_EVERY) {
+            return;
+        }
         let is_streamed = self.sent.as_ref().is_some_and(|sent| sent.ttft.is_some());
         if let Some(booking) = self.booking.as_ref().filter(|_| is_streamed && !self.several) {
             booking.fleet.lock().generated(Instant::now(), booking.ticket, tail.streamed_tokens());

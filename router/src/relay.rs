@@ -23,9 +23,6 @@ use crate::usage::Tail;
 /// How often the engine's probes are checked while more of an answer is awaited.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// Pieces of a stream after which the engine's pace is known well enough. Most hold one token.
-const PACE_AFTER: u32 = 16;
-
 /// The body of an engine's answer, passed on byte for byte.
 #[derive(Debug)]
 pub(crate) struct Relay {
@@ -44,8 +41,6 @@ pub(crate) struct Relay {
     exchange: Exchange,
     /// The last bytes of the answer, in which the engine reports its token counts.
     tail: Tail,
-    /// Pieces since the first token.
-    pieces: u32,
     stall: Duration,
     /// What to add to the engine's `usage`. Boxed, since few requests ask for it.
     creation: Option<Box<CacheCreation>>,
@@ -98,7 +93,6 @@ impl Relay {
             endpoint,
             exchange,
             tail,
-            pieces: 0,
             stall,
             creation: None,
             deadline: None,
@@ -132,10 +126,7 @@ impl Relay {
                 if let Some(bytes) = frame.data_ref() {
                     self.tail.push(bytes);
                     if !self.exchange.awaits_token {
-                        self.pieces = self.pieces.saturating_add(1);
-                        if self.pieces == PACE_AFTER {
-                            self.exchange.goes_on(&self.tail);
-                        }
+                        self.exchange.goes_on(&self.tail);
                     } else if !Announcement::default().goes_on(bytes) {
                         self.exchange.first_token();
                     }

@@ -98,6 +98,12 @@ struct Prefill {
 }
 
 impl Fleet {
+    /// Tokens of a stream after which they are reported for the first time. So an endpoint's speed is known before its
+    /// first answer ends.
+    pub const COUNTED_FIRST: u32 = 16;
+    /// Tokens between later reports, from which the memory that long answers take is known.
+    pub const COUNTED_EVERY: u32 = 128;
+
     /// A fleet without endpoints. Each one is added when it is a candidate for the first time.
     #[must_use]
     pub fn new(policy: Policy, priors: Priors) -> Self {
@@ -157,8 +163,7 @@ impl Fleet {
         }
     }
 
-    /// Reports how many tokens a streamed answer has by now. Once soon after the first one is enough: then an
-    /// endpoint's speed is known before its first answer ends.
+    /// Reports how many tokens a streamed answer has by now: see [`Fleet::COUNTED_FIRST`] and [`Fleet::COUNTED_EVERY`].
     pub fn generated(&mut self, now: Instant, ticket: Ticket, tokens: u32) {
         let Some(routed) = self.requests.get(&ticket) else { return };
         let Some(endpoint) = self.endpoints.get_mut(&routed.endpoint) else { return };

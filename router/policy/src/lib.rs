@@ -5,7 +5,7 @@
 //! others. All terms are in seconds:
 //!
 //! ```text
-//! cost(k)    = 8 · first(k) + answer(k) + others(k) + full(k) - shared(k) + copies(k) + avoided(k)
+//! cost(k)    = (8 + haste) · first(k) + answer(k) + others(k) + full(k) - shared(k) + copies(k) + avoided(k)
 //!
 //! first(k)   = max(wait(k), fetch(k)) + prefill(k)
 //! wait(k)    = rest of k's step + time to compute the prompts that wait at k + room(k)
@@ -24,7 +24,9 @@
 //! - An engine computes in steps. Each one reads the weights of the model and the context of every running request, and
 //!   gives each of them a token. So an answer takes longer where much context runs, and adds to everybody else's time:
 //!   by its prompt once, and by its context with each step.
-//! - The first token counts eight times, because nobody can read before it.
+//! - The first token counts eight times, because nobody can read before it. *Haste* is the least time for the answer at
+//!   any endpoint, divided by the least time for the first token. With it, a first token that comes 10 % later costs at
+//!   least as much as an answer that takes 10 % longer, however long answers are.
 //! - For each request that waits at k, two more are likely to wait behind this one: queues that have formed grow. *Those
 //!   that wait* are counted by the time that their prompts take, so a queue of a few long prompts counts like one of many
 //!   short ones. If k gets several requests in each step, those of the last few steps count at least.
@@ -33,11 +35,10 @@
 //! - Device memory counts as it will be when the request has its turn. The requests ahead of it will have evicted part
 //!   of what is cached now. But a prefix that the prompt shares with one of them will be cached by then, so a second
 //!   request with the same prefix need not go elsewhere and have it computed twice.
-//! - `full`: a wait for room lasts a part of an answer, which is long beside a first token. *Haste* is the least time for
-//!   the answer at any endpoint, divided by the least time for the first token. And a prompt that is computed where
+//! - `full`: a wait for room lasts a part of an answer, and those behind it wait, too. And a prompt that is computed where
 //!   memory is short evicts what sessions there will need again. *Fill* is the tokens of all requests at k, those of a
 //!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, the term is
-//!   0 unless k was full lately. Once k is full, each new token evicts one, however many wait: if fill counted beyond 1,
+//!   0 unless an endpoint was full lately. Once k is full, each new token evicts one, however many wait: if fill counted beyond 1,
 //!   sessions would move between overloaded endpoints.
 //! - `shared`: a prefix that many requests have is computed once at k for all that follow, so the first does not bear
 //!   the whole cost. Otherwise, an endpoint that lacks a long system prompt would get nothing. The fuller k is, the

@@ -14,7 +14,7 @@ pub(crate) struct Popular {
 #[derive(Clone, Copy, Debug, Default)]
 struct Uses {
     prefix: u64,
-    count: u8,
+    count: u16,
 }
 
 impl Popular {
@@ -33,7 +33,7 @@ impl Popular {
         prompt.prefix(tokens).map_or(0.0, |prefix| 1.0 + 4.0 * f64::from(self.count(prefix)))
     }
 
-    fn count(&self, prefix: u64) -> u8 {
+    fn count(&self, prefix: u64) -> u16 {
         let uses = self.places[place(prefix)];
         if uses.prefix == prefix { uses.count } else { 0 }
     }
@@ -58,10 +58,10 @@ mod tests {
         let prompt = |space, last| Beginning::new(space, 64, [1, 2, last].into());
         let mut popular = Popular::default();
         assert_eq!(popular.followers(&prompt(7, 4), 128), 1.0);
-        for last in 0..1000 {
+        for last in 0..70_000 {
             popular.add(&prompt(7, last), 128);
         }
-        assert_eq!(popular.followers(&prompt(7, 4), 128), 1021.0, "the count has a limit");
+        assert_eq!(popular.followers(&prompt(7, 4), 128), 262_141.0, "the count has a limit");
         assert_eq!([0, 64, 192, 9999].map(|tokens| popular.followers(&prompt(7, 4), tokens)), [0.0, 1.0, 1.0, 0.0]);
         assert_eq!(popular.followers(&prompt(8, 4), 128), 1.0, "that is another tenant's");
     }

@@ -64,8 +64,10 @@ const BEHIND: f64 = 2.0;
 /// Weight of a token that is computed while memory is full, relative to the time that it takes.
 const EVICTS: f64 = 64.0;
 
-/// Most that [`Outlook::haste`] counts. First tokens that come at once must not make everything else irrelevant.
-const HASTE_MAX: f64 = 100.0;
+impl Outlook {
+    /// Most that haste counts. First tokens that come at once must not make everything else irrelevant.
+    pub(crate) const HASTE_MAX: f64 = 100.0;
+}
 
 /// Terms of the cheapest source for this endpoint.
 pub(crate) fn score(outlook: &Outlook, standing: &Standing, priors: &Priors) -> Terms {
@@ -113,12 +115,12 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     // Steps take longer for all others, because they read its context, too.
     let others_seconds = delayed * prefill_seconds + in_flight * length * step.each * f64::from(tokens);
     // Engines begin requests in order, so those behind it wait for room, too.
-    let full_seconds =
-        BEHIND * haste.min(HASTE_MAX) * room_seconds + EVICTS * crowding.fill.min(1.0).powi(4) * computing_seconds;
+    let full_seconds = BEHIND * haste * room_seconds + EVICTS * crowding.fill.min(1.0).powi(4) * computing_seconds;
     // Where memory is short, the prefix may be gone before its followers come.
     let followers = followers * (1.0 - crowding.fill).max(0.0).powi(3);
     let prefix_seconds = rates.prefill.seconds_for(priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached)));
-    let shared_seconds = followers / (followers + 1.0) * (FIRST_TOKEN + delayed) * prefix_seconds;
+    let first_weight = FIRST_TOKEN + haste;
+    let shared_seconds = followers / (followers + 1.0) * (first_weight + delayed) * prefix_seconds;
     let copies_seconds = standing.copies * rates.prefill.seconds_for(overlap.copied_tokens());
     let first_seconds = wait_seconds.max(fetch_seconds) + prefill_seconds;
     Terms {
@@ -135,7 +137,7 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
         others_seconds,
         full_seconds,
         shared_seconds,
-        cost_seconds: FIRST_TOKEN * first_seconds + answer_seconds + others_seconds + full_seconds - shared_seconds
+        cost_seconds: first_weight * first_seconds + answer_seconds + others_seconds + full_seconds - shared_seconds
             + copies_seconds,
     }
 }
@@ -179,7 +181,7 @@ mod tests {
         let terms = terms(&standing(Overlap::default(), 0.5));
         assert_eq!((terms.source, terms.computed_tokens), (Source::Nothing, 4_000));
         assert_eq!((terms.ttft_seconds(), terms.others_seconds), (0.5 + 4.0, 4.0));
-        assert_eq!(terms.cost_seconds, 8.0 * 4.5 + 4.0);
+        assert_eq!(terms.cost_seconds, (8.0 + 20.0) * 4.5 + 4.0);
     }
 
     #[test]
@@ -201,7 +203,7 @@ mod tests {
         };
         assert_eq!(source(0.0, 0.0), Source::Nothing);
         assert_eq!(source(3.0, 0.0), Source::Peer, "the queue hides it");
-        assert_eq!(source(0.0, 6.0), Source::Peer, "six requests would wait for this prefill");
+        assert_eq!(source(0.0, 20.0), Source::Peer, "twenty requests would wait for this prefill");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::ops::Range;
 use rand::{Rng, RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use weft_engine_model as model;
+use weft_policy::Fleet;
 
 use crate::disk::Disk;
 use crate::index::{BlockPlace, Index};
@@ -138,9 +139,6 @@ impl<'a> World<'a> {
             run: Run::default(),
         }
     }
-
-    /// Tokens after which a router looks at the pace of an answer.
-    const SOON: u32 = 16;
 
     fn schedule(&mut self, at: f64, what: Event) {
         self.scheduled += 1;
@@ -373,7 +371,7 @@ impl<'a> World<'a> {
     fn begin(&mut self, replica: usize) {
         let target = &mut self.replicas[replica];
         target.began_s = self.now_s;
-        let Some(seconds) = target.engine.begin(Self::SOON) else { return };
+        let Some(seconds) = target.engine.begin(Fleet::COUNTED_FIRST) else { return };
         if target.engine.computes_prompts() {
             target.busy_s += seconds;
         }
@@ -403,7 +401,9 @@ impl<'a> World<'a> {
             let before = self.routed[number].generated;
             let generated = before + one.tokens;
             self.routed[number].generated = generated;
-            if (before..generated).contains(&Self::SOON) && !one.has_ended && self.streamed(number) {
+            let is_counted = (before..generated).contains(&Fleet::COUNTED_FIRST)
+                || before / Fleet::COUNTED_EVERY < generated / Fleet::COUNTED_EVERY;
+            if is_counted && !one.has_ended && self.streamed(number) {
                 rule.generated(self.now_s, number, generated);
             }
             if one.has_ended {

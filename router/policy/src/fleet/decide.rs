@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use weft_types::EndpointId;
 
 use super::endpoint::Endpoint;
+use super::room::Seen;
 use super::{Fleet, Routed};
 use crate::holders::Holders;
 use crate::rate::{Rate, Rates};
@@ -43,6 +44,8 @@ pub(super) struct Snapshot<'c, 'a> {
     others_wait: bool,
     /// Cost of copying a token to its node, relative to computing one.
     copies: f64,
+    seen: Seen,
+    /// Known only when the endpoints have been compared.
     crowding: Crowding,
     /// Most leading tokens that the prompt has in common with a request there.
     shared_tokens: u32,
@@ -94,8 +97,8 @@ impl Fleet {
         let length = self.lengths.expected(ask.beginning.space());
         // There may be thousands: a list that grows would be copied again and again.
         let mut snapshots = Vec::with_capacity(candidates.size_hint().1.unwrap_or(0));
-        snapshots.extend(candidates.map(|candidate| self.snapshot(now, ask, length, candidate)));
-        self.compare_speeds(&mut snapshots);
+        snapshots.extend(candidates.map(|candidate| self.snapshot(now, ask, candidate)));
+        self.compare(ask, length, &mut snapshots);
         if ask.adapter.is_some() {
             spread_adapters(&mut snapshots);
         }
@@ -128,7 +131,7 @@ impl Fleet {
             least_step = least_step.min(step);
             prefix_tokens = prefix_tokens.max(snapshot.shared_tokens);
         }
-        let haste = length * least_step / least_first.max(Self::TIE_SECONDS);
+        let haste = (length * least_step / least_first.max(Self::TIE_SECONDS)).min(Outlook::HASTE_MAX);
         let busy = snapshots.iter().filter(|snapshot| snapshot.in_flight > 0);
         let holders = busy.clone().filter(|snapshot| snapshot.shared_tokens == prefix_tokens).count();
         let busy = busy.count().max(1) as f64;
@@ -139,13 +142,7 @@ impl Fleet {
         Outlook { tokens: ask.tokens, length, haste, prefix_tokens, followers }
     }
 
-    fn snapshot<'c, 'a>(
-        &mut self,
-        now: Instant,
-        ask: &Ask,
-        length: f64,
-        candidate: &'c Candidate<'a>,
-    ) -> Snapshot<'c, 'a> {
+    fn snapshot<'c, 'a>(&mut self, now: Instant, ask: &Ask, candidate: &'c Candidate<'a>) -> Snapshot<'c, 'a> {
         let others = self.other_routers.load(now, &candidate.endpoint);
         let endpoint = self.endpoints.get_or_insert_with(&candidate.endpoint, || Endpoint::new(now, &self.priors));
         endpoint.room.set_memory(candidate.memory_tokens);
@@ -168,7 +165,8 @@ impl Fleet {
             step_seconds: endpoint.rest_of_step(now),
             others_wait: others.waiting > 0,
             copies: endpoint.copies.weight(now, candidate.tier_tokens),
-            crowding: endpoint.crowding(ask.tokens - shared_tokens, length),
+            seen: endpoint.room.seen,
+            crowding: Crowding::default(),
             shared_tokens,
             adapter_seconds: ask.adapter.map_or(0.0, |adapter| endpoint.adapters.load_seconds(adapter)),
             coming_tokens: own_coming.max(self.coming.tokens(now, &candidate.endpoint, &ask.beginning)),
@@ -176,18 +174,20 @@ impl Fleet {
         }
     }
 
-    /// Endpoints of a model are usually equally fast. So what is known of one counts for the others, until their own
-    /// answers show a difference: a new one gets its part at once.
-    fn compare_speeds(&mut self, snapshots: &mut [Snapshot<'_, '_>]) {
+    /// Endpoints of a model are usually equally fast and large. So what is known of one counts for the others, until
+    /// their own answers show a difference: a new one gets its part at once. `length`: of an answer.
+    fn compare(&mut self, ask: &Ask, length: f64, snapshots: &mut [Snapshot<'_, '_>]) {
         let prior = Rate::prior(self.priors.prefill_tokens_per_second).tokens_per_second();
         let tokens_per_second = Rate::common(snapshots.iter().map(|snapshot| &snapshot.rates.prefill), prior);
         let step = Pace::common(snapshots.iter().map(|snapshot| &snapshot.pace), self.priors.step());
+        let seen = Seen::at_any(snapshots.iter().map(|snapshot| &snapshot.seen));
         for snapshot in snapshots {
             snapshot.rates.prefill = snapshot.rates.prefill.among(tokens_per_second, prior);
             snapshot.step = snapshot.pace.own(step);
             if let Some(endpoint) = self.endpoints.get_mut(&snapshot.candidate.endpoint) {
                 endpoint.step = snapshot.step;
                 endpoint.prefill = snapshot.rates.prefill;
+                snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, &seen);
             }
         }
     }
@@ -270,7 +270,7 @@ impl Fleet {
         if snapshot.candidate.tier_tokens > 0 {
             endpoint.copies.add(now, picked.overlap.copied_tokens());
         }
-        let alone = endpoint.book(now, ticket, ask, &terms, &self.priors);
+        let alone = endpoint.book(now, ticket, ask, &terms, snapshot.candidate.reported, &self.priors);
         let routed = Routed {
             endpoint: picked.endpoint.clone(),
             terms,

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::arrivals::Arrivals;
 use super::prefixes::Prefixes;
-use super::room::{Demand, Held, Room};
+use super::room::{Demand, Held, Room, Seen};
 use super::running::Running;
 use super::scale::Scale;
 use super::waiting::{Prompt, WaitingPrompts};
@@ -138,18 +138,27 @@ impl Endpoint {
     }
 
     /// How crowded it would be with a request whose prompt needs memory for `own_tokens`. `length`: of an answer.
-    pub(super) fn crowding(&self, own_tokens: u32, length: f64) -> Crowding {
+    pub(super) fn crowding(&self, own_tokens: u32, length: f64, all: &Seen) -> Crowding {
         let Held { requests, tokens } = self.held();
         let held = Held { requests: requests + 1.0, tokens: tokens + self.scale.of(own_tokens.into()) };
         let prompt_tokens = self.scale.of(match self.in_flight {
             0 => own_tokens.into(),
             count => self.prefixes.own_tokens() as f64 / f64::from(count),
         });
-        self.room.crowding(Demand { held, running: self.running.requests(), prompt_tokens, length })
+        self.room.crowding(Demand { held, running: self.running.requests(), prompt_tokens, length }, all)
     }
 
-    /// Books a request that is routed here. Returns whether its prefill can begin at once.
-    pub(super) fn book(&mut self, now: Instant, ticket: Ticket, ask: &Ask, terms: &Terms, priors: &Priors) -> bool {
+    /// Books a request that is routed here. `reported`: as in [`Candidate`](crate::Candidate). Returns whether its prefill
+    /// can begin at once.
+    pub(super) fn book(
+        &mut self,
+        now: Instant,
+        ticket: Ticket,
+        ask: &Ask,
+        terms: &Terms,
+        reported: bool,
+        priors: &Priors,
+    ) -> bool {
         self.adapter = ask.adapter;
         if let Some(adapter) = ask.adapter {
             self.adapters.sent(adapter);
@@ -160,6 +169,8 @@ impl Endpoint {
         let own_tokens = self.prefixes.add(ticket, ask);
         let Terms { computed_tokens, prefill_seconds, fetch_seconds, .. } = *terms;
         let due = Duration::from_secs_f64(self.waiting.least_seconds(now).max(fetch_seconds) + prefill_seconds);
+        // Of a guess, only what other requests there have in common with it is sure to be cached.
+        let guessed_tokens = if reported { 0 } else { own_tokens.saturating_sub(computed_tokens) };
         let prompt = Prompt {
             ticket,
             tokens: ask.tokens,
@@ -168,6 +179,7 @@ impl Endpoint {
             added_tokens: computed_tokens + terms.local_tokens + terms.peer_tokens,
             work: priors.work(ask.tokens, computed_tokens),
             prefill_seconds,
+            evicted_seconds: self.prefill.seconds_for(priors.work(ask.tokens, guessed_tokens)),
             beginning: if terms.peer_tokens == 0 { ask.beginning.clone() } else { Beginning::default() },
             streamed: ask.streamed,
             loaded: now + Duration::from_secs_f64(fetch_seconds),
@@ -201,9 +213,10 @@ impl Endpoint {
         self.running.begin(prompt.ticket, prompt.tokens, prompt_seconds);
     }
 
-    /// Learns how long a step takes, from a streamed answer that has so many tokens by now.
+    /// A streamed answer has so many tokens by now. That shows how long a step takes, and how much memory it needs.
     pub(super) fn generated(&mut self, now: Instant, ticket: Ticket, tokens: u32) {
         self.running.go_on(now, &self.step);
+        self.running.count(ticket, tokens);
         if let Some((context_tokens, token)) = self.running.pace(ticket, tokens) {
             self.pace.observe(context_tokens, token);
         }

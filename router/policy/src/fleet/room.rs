@@ -3,6 +3,9 @@
 //! Many engines say how much fits into their memory. Other limits are not known. But if a request waits for much longer
 //! than the prompts ahead of it take, then the endpoint is full with what runs there. That is forgotten after a minute, in
 //! case there was another reason.
+//!
+//! Endpoints of a model usually have the same limits. So what one has shown counts for all, until they run more: otherwise,
+//! the others would get its requests until they are overfull.
 
 use std::time::{Duration, Instant};
 
@@ -13,14 +16,22 @@ use crate::score::Crowding;
 pub(super) struct Room {
     /// Tokens for which there is KV memory; 0 if that is unknown.
     memory_tokens: f64,
-    /// What ran when the endpoint took in no more.
-    full: Option<Held>,
+    pub(super) seen: Seen,
     /// When a request last waited for too long.
     late: Option<Instant>,
 }
 
+/// What one or several endpoints were seen to run.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Seen {
+    /// What ran when no more was taken in.
+    full: Option<Held>,
+    /// Most requests, and most tokens.
+    most: Held,
+}
+
 /// Requests at an endpoint, and the tokens for which they need KV memory.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub(super) struct Held {
     pub(super) requests: f64,
     pub(super) tokens: f64,
@@ -39,32 +50,58 @@ pub(super) struct Demand {
     pub(super) length: f64,
 }
 
+impl Held {
+    const UNLIMITED: Self = Self { requests: f64::INFINITY, tokens: f64::INFINITY };
+
+    fn max(self, other: Self) -> Self {
+        Self { requests: self.requests.max(other.requests), tokens: self.tokens.max(other.tokens) }
+    }
+}
+
+impl Seen {
+    /// The most that any of these endpoints has shown.
+    pub(super) fn at_any<'r>(all: impl Iterator<Item = &'r Self>) -> Self {
+        all.fold(Self::default(), |all, seen| Self {
+            full: all.full.into_iter().chain(seen.full).reduce(Held::max),
+            most: all.most.max(seen.most),
+        })
+    }
+}
+
 impl Room {
     const FORGOTTEN: Duration = Duration::from_secs(60);
-    /// Engines have room for more requests than this. If one waits beside fewer, there is another reason.
-    const REQUESTS_MIN: f64 = 4.0;
+    /// Engines have places for this many requests, and memory for more tokens than this. If a request waits beside less,
+    /// there is another reason.
+    const LEAST: Held = Held { requests: 4.0, tokens: 8_192.0 };
     /// From this share of its memory on, an endpoint may be out of it: tokens may be estimated, and others may use it.
     const NEARLY_FULL: f64 = 0.7;
     /// Share of its length by which each answer grows before enough others have ended to make up for it. An engine whose
     /// memory runs out preempts the request that came last.
-    const GROWTH: f64 = 0.2;
+    const GROWTH: f64 = 0.1;
 
     /// Takes note of what runs now. `late_tokens`: what the next request needs of the memory, if it waits for longer than
     /// its prompt explains.
     pub(super) fn watch(&mut self, now: Instant, running: Held, late_tokens: Option<f64>) {
-        let is_unexplained =
-            |tokens: f64| self.memory_tokens == 0.0 || running.tokens + tokens < Self::NEARLY_FULL * self.memory_tokens;
-        if late_tokens.is_some_and(is_unexplained) && running.requests >= Self::REQUESTS_MIN {
+        let may_lack_a_place = running.requests >= Self::LEAST.requests;
+        let shows_a_limit = |tokens: f64| {
+            if self.memory_tokens > 0.0 {
+                may_lack_a_place && running.tokens + tokens < Self::NEARLY_FULL * self.memory_tokens
+            } else {
+                may_lack_a_place || running.tokens > Self::LEAST.tokens
+            }
+        };
+        let Seen { full, most } = &mut self.seen;
+        *most = most.max(running);
+        if late_tokens.is_some_and(shows_a_limit) {
             self.late = Some(now);
             // Either limit may be the one that was reached.
-            if self.full.is_none_or(|full| running.requests < full.requests && running.tokens < full.tokens) {
-                self.full = Some(running);
+            if full.is_none_or(|full| running.requests < full.requests && running.tokens < full.tokens) {
+                *full = Some(running);
             }
         } else if self.late.is_some_and(|late| now.saturating_duration_since(late) > Self::FORGOTTEN) {
             *self = Self { memory_tokens: self.memory_tokens, ..Self::default() };
-        } else if let Some(full) = &mut self.full {
-            full.requests = full.requests.max(running.requests);
-            full.tokens = full.tokens.max(running.tokens);
+        } else if let Some(full) = full {
+            *full = full.max(running);
         }
     }
 
@@ -72,18 +109,35 @@ impl Room {
         self.memory_tokens = tokens as f64;
     }
 
-    /// How crowded the endpoint would be. Not at all, if none of its limits is known.
-    pub(super) fn crowding(&self, Demand { held, running, prompt_tokens, length }: Demand) -> Crowding {
-        let learnt = self.full.unwrap_or(Held { requests: f64::INFINITY, tokens: f64::INFINITY });
-        let memory_tokens = if self.memory_tokens > 0.0 { self.memory_tokens } else { learnt.tokens.max(1.0) };
+    /// How crowded the endpoint would be. Not at all, if none of its limits is known. `all`: see [`Seen::at_any`].
+    pub(super) fn crowding(&self, Demand { held, running, prompt_tokens, length }: Demand, all: &Seen) -> Crowding {
+        let limits = self.limits(all);
         let running = running.max(1.0);
         let others = (held.requests - 1.0).max(running);
         // So many answers have to end before there is a place for the request, and memory.
-        let for_a_place = held.requests - learnt.requests;
-        let lacking = held.tokens + Self::GROWTH * others * length - memory_tokens;
+        let for_a_place = held.requests - limits.requests;
+        let lacking = held.tokens + Self::GROWTH * others * length - limits.tokens;
         let ends = for_a_place.max(lacking / (prompt_tokens + length).max(1.0)).max(0.0);
-        let fill = (held.tokens + (others - running) * length) / memory_tokens;
-        Crowding { fill, answers: ends / running.max(others - ends), may_block: for_a_place > 0.0 || fill > 0.95 }
+        let fill = (held.tokens + (others - running) * length) / limits.tokens;
+        // In a long queue, the answers ahead of it grow to their whole length before it has its turn.
+        let answers = (ends / running.max(others - ends)).max(fill - 1.0);
+        Crowding { fill, answers, may_block: for_a_place > 0.0 || fill > 0.95 }
+    }
+
+    /// The places and the memory that the endpoint is taken to have.
+    fn limits(&self, all: &Seen) -> Held {
+        let full = self.seen.full.or(all.full.map(|full| full.max(self.seen.most)));
+        let Held { requests, tokens } = full.unwrap_or(Held::UNLIMITED);
+        let places = if requests < Self::LEAST.requests { f64::INFINITY } else { requests };
+        if self.memory_tokens > 0.0 {
+            return Held { requests: places, tokens: self.memory_tokens };
+        }
+        // Only one of the limits was reached: not the one that some endpoint has gone further beyond.
+        if all.most.requests / requests > all.most.tokens / tokens {
+            Held { requests: places.max(all.most.requests), tokens: tokens.max(1.0) }
+        } else {
+            Held { requests: places, tokens: tokens.max(all.most.tokens).max(1.0) }
+        }
     }
 }
 
@@ -98,16 +152,27 @@ mod tests {
 
     /// Answers that have to end before a request of so many tokens can run, where each other one has 100.
     fn ends(room: &Room, running: f64, waiting: f64, tokens: f64) -> f64 {
+        ends_among(room, &[], running, waiting, tokens)
+    }
+
+    fn ends_among(room: &Room, others: &[Room], running: f64, waiting: f64, tokens: f64) -> f64 {
+        let all = Seen::at_any(others.iter().chain([room]).map(|room| &room.seen));
         let others = held(running + waiting);
         let held = Held { requests: others.requests + 1.0, tokens: others.tokens + tokens };
-        running * room.crowding(Demand { held, running, prompt_tokens: 100.0, length: 0.0 }).answers
+        running * room.crowding(Demand { held, running, prompt_tokens: 100.0, length: 0.0 }, &all).answers
+    }
+
+    /// An endpoint that was seen to run so much. `is_full`: while a request waited.
+    fn seen(running: Held, is_full: bool) -> Room {
+        let mut room = Room::default();
+        room.watch(Instant::now(), running, is_full.then_some(100.0));
+        room
     }
 
     #[test]
     fn an_endpoint_is_full_with_what_runs_while_a_request_waits() {
         let mut room = Room::default();
         let now = Instant::now();
-        room.watch(now, held(500.0), None);
         room.watch(now, held(1.0), Some(100.0));
         assert_eq!(ends(&room, 500.0, 9.0, 100.0), 0.0, "nothing is known yet");
         room.watch(now, held(32.0), Some(100.0));
@@ -130,5 +195,40 @@ mod tests {
         assert_eq!(ends(&room, 8.0, 0.0, 100.0), 0.0, "a short prompt fits");
         room.watch(Instant::now(), held(8.0), Some(100.0));
         assert_eq!(ends(&room, 8.0, 0.0, 100.0), 1.0, "if that waits, too, there is no place for it");
+    }
+
+    #[test]
+    fn the_limit_of_one_endpoint_counts_for_others_until_they_run_more() {
+        let full = [seen(held(32.0), true)];
+        assert_eq!(ends_among(&seen(held(10.0), false), &full, 32.0, 0.0, 100.0), 1.0);
+        assert_eq!(ends_among(&seen(held(64.0), false), &full, 63.0, 0.0, 100.0), 0.0);
+    }
+
+    #[test]
+    fn other_endpoints_show_which_limit_was_reached() {
+        let full = seen(Held { requests: 20.0, tokens: 3_000.0 }, true);
+        assert_eq!(ends(&full, 20.0, 0.0, 100.0), 1.0, "it may have 20 places");
+        let more_requests = [seen(held(30.0), false)];
+        assert_eq!(ends_among(&full, &more_requests, 20.0, 0.0, 100.0), 0.0);
+        assert_eq!(ends_among(&full, &more_requests, 20.0, 0.0, 1_100.0), 1.0, "its memory was full");
+        let more_tokens = [seen(Held { requests: 20.0, tokens: 9_000.0 }, false)];
+        assert_eq!(ends_among(&full, &more_tokens, 10.0, 0.0, 7_000.0), 0.0);
+    }
+
+    #[test]
+    fn two_long_prompts_can_fill_the_memory_but_not_the_places() {
+        let full = seen(Held { requests: 2.0, tokens: 24_000.0 }, true);
+        assert!(ends(&full, 2.0, 0.0, 24_000.0) > 0.0);
+        assert_eq!(ends(&full, 50.0, 0.0, 100.0), 0.0);
+    }
+
+    /// Twenty answers of 1,000 tokens fit, and their prompts are short.
+    #[test]
+    fn a_long_queue_takes_as_long_as_its_answers_need_the_memory() {
+        let mut room = Room::default();
+        room.set_memory(20_000);
+        let held = Held { requests: 221.0, tokens: 20_000.0 };
+        let demand = Demand { held, running: 20.0, prompt_tokens: 0.0, length: 1_000.0 };
+        assert_eq!(room.crowding(demand, &Seen::default()).answers, 10.0, "200 wait");
     }
 }

@@ -1,7 +1,8 @@
 //! The answers that an endpoint generates, and the tokens of context that run there.
 //!
 //! With each step, every answer gets a token. So how far each one has got follows from the duration of the steps, and
-//! no answer has to be counted token by token.
+//! no answer has to be counted token by token. Now and then, a count corrects that: steps that compute prompts take longer,
+//! and an answer that was preempted stands still.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,7 +20,7 @@ pub(super) struct Running {
     others: f64,
     total: Total,
     at: Instant,
-    /// Sum of [`Total::steps`] at the beginning of each answer.
+    /// Sum of [`Answer::begun_steps`].
     begun_steps: f64,
 }
 
@@ -30,6 +31,8 @@ struct Answer {
     since: Instant,
     /// The endpoint's totals at that time.
     then: Total,
+    /// [`Total::steps`], less the tokens that it has.
+    begun_steps: f64,
 }
 
 /// What has happened at the endpoint so far.
@@ -99,16 +102,25 @@ impl Running {
     pub(super) fn begin(&mut self, ticket: Ticket, tokens: u32, prompt_seconds: f64) {
         self.total.prompt_seconds += prompt_seconds;
         let prompt_tokens = f64::from(tokens);
-        self.answers.insert(ticket, Answer { prompt_tokens, since: self.at, then: self.total });
+        let answer = Answer { prompt_tokens, since: self.at, then: self.total, begun_steps: self.total.steps };
+        self.answers.insert(ticket, answer);
         self.prompt_tokens += prompt_tokens;
         self.begun_steps += self.total.steps;
+    }
+
+    /// An answer has so many tokens by now.
+    pub(super) fn count(&mut self, ticket: Ticket, tokens: u32) {
+        let Some(answer) = self.answers.get_mut(&ticket) else { return };
+        let begun_steps = self.total.steps - f64::from(tokens);
+        self.begun_steps += begun_steps - answer.begun_steps;
+        answer.begun_steps = begun_steps;
     }
 
     /// An answer has ended, if it had begun.
     pub(super) fn end(&mut self, ticket: Ticket) {
         let Some(answer) = self.answers.remove(&ticket) else { return };
         self.prompt_tokens -= answer.prompt_tokens;
-        self.begun_steps -= answer.then.steps;
+        self.begun_steps -= answer.begun_steps;
         if self.answers.is_empty() {
             // Sums of many numbers would drift.
             *self = Self { others: self.others, ..Self::new(self.at) };

@@ -32,6 +32,8 @@ pub(super) struct Prompt {
     /// Tokens that it adds to device memory.
     pub(super) added_tokens: u32,
     pub(super) prefill_seconds: f64,
+    /// Seconds more, if the tokens that are only guessed to be cached have been evicted.
+    pub(super) evicted_seconds: f64,
     /// Beginning of the prompt; empty if part of it is fetched, because others may then have their turn before it.
     pub(super) beginning: Beginning,
     /// Whether the answer is streamed: otherwise, its first token is never seen.
@@ -105,7 +107,7 @@ impl WaitingPrompts {
     }
 
     /// The next prompt, if its first token is late by more than `tolerated`, even if all prompts that fit into a step are
-    /// computed at once. Not known behind answers whose first tokens are never seen.
+    /// computed at once, and no guess of cached tokens holds. Not known behind answers whose first tokens are never seen.
     pub(super) fn late(&self, now: Instant, tolerated: Duration) -> Option<&Prompt> {
         let next = self.prompts.front().filter(|next| next.streamed && self.unseen_seconds == 0.0)?;
         let mut tokens = 0;
@@ -113,8 +115,8 @@ impl WaitingPrompts {
             tokens += prompt.computed_tokens;
             tokens <= Self::STEP_TOKENS
         });
-        let step_seconds: f64 = in_step.map(|prompt| prompt.prefill_seconds).sum();
-        (now > next.due + tolerated + Duration::from_secs_f64(step_seconds + next.prefill_seconds)).then_some(next)
+        let most: f64 = in_step.chain([next]).map(|prompt| prompt.prefill_seconds + prompt.evicted_seconds).sum();
+        (now > next.due + tolerated + Duration::from_secs_f64(most)).then_some(next)
     }
 
     /// Those with this ticket or a later one.

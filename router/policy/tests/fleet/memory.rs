@@ -1,6 +1,6 @@
-//! KV memory of endpoints that say how much they have.
+//! How much KV memory endpoints have, and how much their requests take.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use weft_policy::{Ask, Beginning, Candidate, Fleet, Policy, Priors, Terms, Ticket};
 
@@ -8,6 +8,12 @@ use crate::candidate;
 
 /// Steps of 50 ms, so that answers take time.
 const PRIORS: Priors = Priors { step_tokens: 50.0, ..crate::PRIORS };
+
+/// A prompt about a document of 6,000 tokens.
+fn about(document: u64) -> Ask {
+    let beginning = Beginning::new(1, 100, (0..60).map(|chunk| 1000 * document + chunk).collect());
+    Ask { tokens: 6_050, beginning, streamed: true, adapter: None }
+}
 
 /// A router in front of one endpoint with memory for 20,000 tokens.
 struct Router {
@@ -20,12 +26,10 @@ impl Router {
         Self { fleet: Fleet::new(Policy::Weft, Priors { learn: false, ..PRIORS }), now }
     }
 
-    /// Sends a prompt about a document of 6,000 tokens, and has its answer begin.
+    /// Sends a prompt about a document, and has its answer begin.
     fn send(&mut self, document: u64) -> (Terms, Ticket) {
-        let beginning = Beginning::new(1, 100, (0..60).map(|chunk| 1000 * document + chunk).collect());
-        let ask = Ask { tokens: 6_050, beginning, streamed: true, adapter: None };
         let endpoints = [Candidate { memory_tokens: 20_000, ..candidate("e") }];
-        let decision = self.fleet.decide(self.now, &ask, &endpoints, 0).unwrap();
+        let decision = self.fleet.decide(self.now, &about(document), &endpoints, 0).unwrap();
         self.fleet.first_token(self.now, decision.ticket);
         (*decision.terms(), decision.ticket)
     }
@@ -79,4 +83,52 @@ fn the_documents_of_another_router_take_memory_too() {
     };
     assert!(has_room_beside([1, 1, 2]));
     assert!(!has_room_beside([1, 2, 3]));
+}
+
+/// The answer gets a token in each step of 50 ms, unless it is preempted.
+#[test]
+fn an_answer_takes_memory_for_the_tokens_that_have_come() {
+    let has_room_after = |tokens| {
+        let mut router = Router::new(Instant::now());
+        let (_, ticket) = router.send(1);
+        router.now += Duration::from_secs(600);
+        router.fleet.generated(router.now, ticket, tokens);
+        router.has_room_for(2)
+    };
+    assert_eq!([1_000, 12_000].map(has_room_after), [true, false]);
+}
+
+/// An endpoint that does not tell its memory answers about two documents. The prompt about a third one, which it was sent
+/// before, has no first token after `seconds`. Returns the wait for room that is then expected at `endpoints`.
+fn room_seconds_after(seconds: u64, reported: bool, endpoints: &[Candidate<'_>]) -> Vec<f64> {
+    let mut router = Router::new(Instant::now());
+    let mut send = |now, document, endpoint: Candidate<'_>| {
+        let ticket = router.fleet.decide(now, &about(document), &[endpoint], 0).unwrap().ticket;
+        router.fleet.first_token(now, ticket);
+        router.fleet.generated(now + Duration::from_secs(1), ticket, 20);
+    };
+    let mut now = router.now;
+    for (document, name) in [(1, "e"), (2, "e"), (1, "like-e"), (2, "like-e")] {
+        send(now, document, candidate(name));
+        now += Duration::from_secs(1);
+    }
+    router.fleet.decide(now, &about(3), &[Candidate { device_tokens: 6_000, reported, ..candidate("e") }], 0);
+    now += Duration::from_secs(seconds);
+    router.fleet.loads(now);
+    let decision = router.fleet.decide(now, &about(4), endpoints, 0).unwrap();
+    decision.considered.iter().map(|one| one.terms.room_seconds).collect()
+}
+
+#[test]
+fn a_late_first_token_shows_a_full_endpoint_unless_a_prefix_may_have_been_evicted() {
+    let is_full = |seconds, reported| room_seconds_after(seconds, reported, &[candidate("e")])[0] > 0.0;
+    assert!(is_full(5, true));
+    assert!(!is_full(5, false), "computing the document takes 6 s");
+    assert!(is_full(20, false));
+}
+
+#[test]
+fn the_limit_of_an_endpoint_counts_only_for_those_of_the_same_model() {
+    assert!(room_seconds_after(5, true, &[candidate("e"), candidate("like-e")])[1] > 0.0);
+    assert_eq!(room_seconds_after(5, true, &[candidate("like-e")]), [0.0]);
 }

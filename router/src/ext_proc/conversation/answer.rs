@@ -87,6 +87,9 @@ impl<'a> ResponseHandler<'a> {
             self.picked.endpoint.record_response(Instant::now());
         }
         self.tail.push(&chunk.body);
+        if !self.waits_for_token && !self.is_others {
+            self.exchange.goes_on(&self.tail);
+        }
         if let Some(mask) = &mut self.mask {
             chunk.body = mask.pass(chunk.body, chunk.end_of_stream);
         }

@@ -20,12 +20,21 @@ pub(super) struct Weft {
     exchanged_s: [f64; 2],
     endpoints: Vec<EndpointId>,
     nodes: Vec<NodeId>,
-    /// Router and ticket of each request in flight.
-    tickets: HashMap<usize, (usize, Ticket)>,
+    /// The requests in flight, by their numbers.
+    booked: HashMap<usize, Booked>,
     /// What the routers know of pausing sessions, which they tell each other.
     pauses: Pauses,
     /// The instant that stands for virtual time 0.
     origin: Instant,
+}
+
+/// A request in flight.
+#[derive(Clone, Copy)]
+struct Booked {
+    router: usize,
+    ticket: Ticket,
+    /// Leading tokens of the prompt that its replica was sent before, if caches are not reported.
+    guessed_tokens: u32,
 }
 
 impl Weft {
@@ -49,7 +58,7 @@ impl Weft {
             exchanged_s: [0.0; 2],
             endpoints: (0..setup.replicas).map(endpoint).collect(),
             nodes: (0..setup.nodes()).map(node).collect(),
-            tickets: HashMap::new(),
+            booked: HashMap::new(),
             pauses: Pauses::default(),
             origin: Instant::now(),
         }
@@ -142,9 +151,10 @@ impl Rule for Weft {
         self.pauses.goes_on(now, view.request.blocks.iter().copied().map(u64::from));
         let decided = self.fleets[view.router].decide(now, &ask, &candidates, dice);
         let decision = decided.expect("some endpoint is usable");
-        self.tickets.insert(view.number, (view.router, decision.ticket));
         let picked = &decision.considered[decision.picked];
         let replica = self.endpoints.iter().position(|endpoint| *endpoint == picked.endpoint).unwrap_or(0);
+        let guessed_tokens = sent.map_or(0, |sent| sent[replica]);
+        self.booked.insert(view.number, Booked { router: view.router, ticket: decision.ticket, guessed_tokens });
         if let Some(sent) = &self.sent {
             sent.add(view, replica);
         }
@@ -157,15 +167,15 @@ impl Rule for Weft {
 
     fn first_token(&mut self, now_s: f64, number: usize) {
         let now = self.at(now_s);
-        if let Some((router, ticket)) = self.tickets.get(&number) {
-            self.fleets[*router].first_token(now, *ticket);
+        if let Some(&Booked { router, ticket, guessed_tokens }) = self.booked.get(&number) {
+            self.fleets[router].first_token_unsure(now, ticket, guessed_tokens);
         }
     }
 
     fn generated(&mut self, now_s: f64, number: usize, tokens: u32) {
         let now = self.at(now_s);
-        if let Some((router, ticket)) = self.tickets.get(&number) {
-            self.fleets[*router].generated(now, *ticket, tokens);
+        if let Some(&Booked { router, ticket, .. }) = self.booked.get(&number) {
+            self.fleets[router].generated(now, ticket, tokens);
         }
     }
 
@@ -177,7 +187,7 @@ impl Rule for Weft {
 
     fn ended(&mut self, now_s: f64, number: usize, tokens: u32) {
         let now = self.at(now_s);
-        if let Some((router, ticket)) = self.tickets.remove(&number) {
+        if let Some(Booked { router, ticket, .. }) = self.booked.remove(&number) {
             self.fleets[router].generated_all(now, ticket, tokens);
             self.fleets[router].ended(now, ticket);
         }
