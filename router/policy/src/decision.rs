@@ -104,6 +104,8 @@ pub struct Terms {
     pub adapter_seconds: f64,
     /// Seconds of the request's own prefill, including loading its adapter.
     pub prefill_seconds: f64,
+    /// Cost of the time to the first token: [`Terms::ttft_seconds`], with its weight.
+    pub first_seconds: f64,
     /// Seconds from the first token to the last, if the answer gets as long as recent ones.
     pub answer_seconds: f64,
     /// Seconds by which the request delays others there, added up.

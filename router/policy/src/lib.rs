@@ -5,9 +5,9 @@
 //! others. All terms are in seconds:
 //!
 //! ```text
-//! cost(k)    = (8 + haste) · first(k) + answer(k) + others(k) + full(k) - shared(k) + copies(k) + avoided(k)
+//! cost(k)    = first(k) + answer(k) + others(k) + full(k) - shared(k) + copies(k) + avoided(k)
 //!
-//! first(k)   = max(wait(k), fetch(k)) + prefill(k)
+//! first(k)   = (8 + haste) · (max(wait(k), fetch(k)) + prefill(k))
 //! wait(k)    = rest of k's step + time to compute the prompts that wait at k + room(k)
 //! room(k)    = time until enough answers have ended at k: for a place, and for KV memory
 //! fetch(k)   = time to load cached tokens from the tiers of k's node, and from a peer what they lack
@@ -38,8 +38,8 @@
 //! - `full`: a wait for room lasts a part of an answer, and those behind it wait, too. And a prompt that is computed where
 //!   memory is short evicts what sessions there will need again. *Fill* is the tokens of all requests at k, those of a
 //!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, the term is
-//!   0 unless an endpoint was full lately. Once k is full, each new token evicts one, however many wait: if fill counted beyond 1,
-//!   sessions would move between overloaded endpoints.
+//!   0 unless an endpoint was full lately. Once k is full, each new token evicts one, however many wait: if fill counted
+//!   beyond 1, sessions would move between overloaded endpoints.
 //! - `shared`: a prefix that many requests have is computed once at k for all that follow, so the first does not bear
 //!   the whole cost. Otherwise, an endpoint that lacks a long system prompt would get nothing. The fuller k is, the
 //!   fewer *followers* count.

@@ -122,7 +122,7 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let first_weight = FIRST_TOKEN + haste;
     let shared_seconds = followers / (followers + 1.0) * (first_weight + delayed) * prefix_seconds;
     let copies_seconds = standing.copies * rates.prefill.seconds_for(overlap.copied_tokens());
-    let first_seconds = wait_seconds.max(fetch_seconds) + prefill_seconds;
+    let first_seconds = first_weight * (wait_seconds.max(fetch_seconds) + prefill_seconds);
     Terms {
         source,
         local_tokens,
@@ -133,12 +133,12 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
         fetch_seconds,
         adapter_seconds: *adapter_seconds,
         prefill_seconds,
+        first_seconds,
         answer_seconds,
         others_seconds,
         full_seconds,
         shared_seconds,
-        cost_seconds: first_weight * first_seconds + answer_seconds + others_seconds + full_seconds - shared_seconds
-            + copies_seconds,
+        cost_seconds: first_seconds + answer_seconds + others_seconds + full_seconds - shared_seconds + copies_seconds,
     }
 }
 

@@ -105,6 +105,7 @@ fn table(attempt: &Value) -> Table {
         "wait",
         "fetch",
         "prefill",
+        "first",
         "answer",
         "others",
         "full",
@@ -131,6 +132,7 @@ fn table(attempt: &Value) -> Table {
             seconds(&terms["wait_seconds"]),
             seconds(&terms["fetch_seconds"]),
             seconds(&terms["prefill_seconds"]) + if may_load_adapter(one) { "+" } else { "" },
+            seconds(&terms["first_seconds"]),
             seconds(&terms["answer_seconds"]),
             seconds(&terms["others_seconds"]),
             seconds(&terms["full_seconds"]),
@@ -179,7 +181,7 @@ mod tests {
                 "overlap": {"device_tokens": 64, "local_tokens": 128, "peer_tokens": 0},
                 "on_node": {"host_tokens": 96, "disk_tokens": 128},
                 "terms": {"source": "local", "computed_tokens": 172, "wait_seconds": 0.0, "fetch_seconds": 0.002,
-                          "adapter_seconds": 0.001, "prefill_seconds": 0.01, "cost_seconds": cost},
+                          "adapter_seconds": 0.001, "prefill_seconds": 0.01, "first_seconds": 0.25, "cost_seconds": cost},
             })
         };
         let explained = json!({
@@ -199,7 +201,7 @@ mod tests {
             "12.3 ms\n        e1                2     64? ",
             "?: estimated from earlier requests",
             "and 3 more",
-            "10.0 ms+",
+            "10.0 ms+  250.0 ms",
             "+: includes the time to load the adapter",
             "500.0 ms!",
             "!: was full or late",
