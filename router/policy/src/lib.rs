@@ -25,8 +25,8 @@
 //!   gives each of them a token. So an answer takes longer where much context runs, and adds to everybody else's time:
 //!   by its prompt once, and by its context with each step.
 //! - The first token counts eight times, because nobody can read before it. *Haste* is the least time for the answer at
-//!   any endpoint, divided by the least time for the first token. With it, a first token that comes 10 % later costs at
-//!   least as much as an answer that takes 10 % longer, however long answers are.
+//!   any endpoint, divided by the least time for the first token, and at most 100. With it, a first token that comes 10 %
+//!   later costs about as much as an answer that takes 10 % longer, even if answers are long.
 //! - For each request that waits at k, two more are likely to wait behind this one: queues that have formed grow. *Those
 //!   that wait* are counted by the time that their prompts take, so a queue of a few long prompts counts like one of many
 //!   short ones. If k gets several requests in each step, those of the last few steps count at least.

@@ -11,7 +11,7 @@ pub(crate) struct Outlook {
     pub(crate) tokens: u32,
     /// Expected tokens of the answer.
     pub(crate) length: f64,
-    /// Least time for the answer, divided by the least time for its first token.
+    /// Least time for the answer, divided by the least time for its first token; at most [`Outlook::HASTE_MAX`].
     pub(crate) haste: f64,
     /// Leading tokens that the prompt has in common with a request in flight, at any endpoint.
     pub(crate) prefix_tokens: u32,
