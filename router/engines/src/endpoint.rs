@@ -27,7 +27,7 @@ use weft_types::{EndpointId, IndexKey};
 pub use self::answers::Answers;
 use self::health::Health;
 pub use self::health::{Change, Probe, State};
-use self::kept::KeptShare;
+pub use self::kept::KeptShare;
 pub use self::prefill_role::PrefillRole;
 pub use self::reply::Reply;
 use crate::tls::{Stream, Trust};

@@ -291,14 +291,14 @@ async fn the_index_counts_again_once_an_engine_tokenises_a_prompt_like_the_route
 
 #[tokio::test]
 async fn an_engine_that_keeps_evicting_a_prompt_is_replaced_by_one_whose_node_has_it() {
-    expect_replaced(true, 6).await;
+    expect_replaced(true, 24).await;
 }
 
 /// One lookup in eight still assumes that some of the prompt is there. The probability that 64 such requests in a row
 /// return is less than one in a billion.
 #[tokio::test]
 async fn an_engine_that_keeps_evicting_a_prompt_is_replaced_by_an_unused_one() {
-    expect_replaced(false, 64).await;
+    expect_replaced(false, 82).await;
 }
 
 /// The engine that gets the first request never has any of the prompt cached. After `after` requests, it gets no more.

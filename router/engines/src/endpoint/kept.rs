@@ -1,15 +1,15 @@
-//! Estimates how much an engine still has of the prompts that it was sent, if it does not report its cache: learnt from
-//! the cached tokens that it counts in its answers.
+//! Tells whether an engine that does not report its cache keeps the prompts that it is sent: learnt from the cached tokens
+//! that it counts in its answers.
 //!
-//! How long an engine keeps a prompt depends on its memory and on its other requests, and neither is known here. So the
-//! prompts that it was sent count for the share that was found there lately, and for nothing if that was close to
-//! nothing: a prompt that is evicted each time should go where it may stay.
+//! If next to nothing was found there lately, these prompts count for nothing: one that is evicted each time should go
+//! where it may stay. Otherwise they count in full. If they counted for the share that was found, some evictions would
+//! make sessions move, which computes their prompts again and evicts more.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Share of what an engine was sent that its cache still has, in parts of [`KeptShare::ALL`].
+/// Share of what an engine was sent that its cache still has, in 64ths.
 #[derive(Debug)]
-pub(super) struct KeptShare(AtomicU32);
+pub struct KeptShare(AtomicU32);
 
 impl KeptShare {
     const ALL: u32 = 64;
@@ -23,16 +23,16 @@ impl KeptShare {
     /// Estimates how many of `sent` tokens, which the engine was sent before, it still has. `dice`: makes a random
     /// number, if nothing seems to be kept. A counter instead could pick the same prompts each time, if they come in
     /// turn.
-    pub(super) fn of(&self, sent: u32, dice: impl FnOnce() -> u32) -> u32 {
+    pub fn of(&self, sent: u32, dice: impl FnOnce() -> u32) -> u32 {
         let share = self.0.load(Ordering::Relaxed);
-        if share < Self::PROMPTS && !dice().is_multiple_of(Self::LOOKS) {
-            return 0;
+        if share >= Self::PROMPTS {
+            return sent;
         }
-        parts(sent, share, Self::ALL)
+        if dice().is_multiple_of(Self::LOOKS) { parts(sent, share, Self::ALL) } else { 0 }
     }
 
     /// Learns from an answer: of `sent` tokens that the engine was sent before, it had `tokens`.
-    pub(super) fn found(&self, tokens: u32, sent: u32) {
+    pub fn found(&self, tokens: u32, sent: u32) {
         let before = self.0.load(Ordering::Relaxed);
         let found = parts(Self::ALL, tokens.min(sent), sent.max(1));
         // One of two concurrent updates may be lost, which does no harm: the next one tells as much.
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_sent_counts_for_the_share_that_is_found() {
+    fn what_was_sent_counts_unless_next_to_nothing_is_found() {
         let kept = KeptShare::default();
         let of = |sent| kept.of(sent, || 1);
         assert_eq!(of(u32::MAX), u32::MAX);
         for _ in 0..4 {
             kept.found(0, 640);
         }
-        assert!((500..700).contains(&of(1000)), "{kept:?}");
+        assert_eq!(of(1000), 1000, "{kept:?}");
         for _ in 0..100 {
             kept.found(0, 640);
         }
@@ -74,10 +74,6 @@ mod tests {
         for _ in 0..100 {
             kept.found(320, 640);
         }
-        assert!((450..650).contains(&of(1000)), "{kept:?}");
-        for _ in 0..30 {
-            kept.found(640, 640);
-        }
-        assert_eq!(of(1000), 1000);
+        assert_eq!(of(1000), 1000, "half of it is evicted");
     }
 }
