@@ -3,7 +3,7 @@
 //! compute.
 //!
 //! An endpoint that was sent a prompt is assumed to hold it, chunk by chunk, until the chunks are forgotten here. That
-//! is a guess, since engines evict blocks without reporting it. How much they keep is learnt from their answers
+//! is a guess, since engines evict blocks without reporting it. Whether they keep any is learnt from their answers
 //! (`endpoint/kept.rs`). The history needs no tokenizer, and no messages except to other routers. Each tenant has its
 //! own chunks.
 //!
@@ -17,7 +17,7 @@
 mod chunks;
 mod notes;
 
-use std::mem::replace;
+use std::mem::swap;
 
 use parking_lot::{Mutex, MutexGuard};
 use weft_engines::endpoint::Number;
@@ -48,7 +48,7 @@ impl History {
     /// Maximum number of chunks in a generation: with both, some 32 million tokens in at most 34 MB.
     const GENERATION_CHUNKS: usize = if cfg!(test) { 1 << 10 } else { 1 << 18 };
     /// Chunks that are prefetched together.
-    const CHUNKS_AT_ONCE: usize = 16;
+    const CHUNKS_AT_ONCE: usize = 64;
 
     /// An empty history. `is_shared`: other routers ask what was sent.
     pub fn new(is_shared: bool) -> Self {
@@ -98,9 +98,9 @@ impl History {
         let mut before = settled;
         let mut count = settled;
         for together in chunks[settled..].chunks(Self::CHUNKS_AT_ONCE) {
-            for chunk in together {
+            for (place, chunk) in (count..).zip(together) {
                 generations.young.prefetch(chunk ^ space);
-                if count < known {
+                if (young..known).contains(&place) {
                     generations.old.prefetch(chunk ^ space);
                 }
             }
@@ -167,25 +167,14 @@ impl History {
 
     /// Locks the generations, with room for all chunks of a prompt in the young one: if the beginning of a prompt were
     /// in an older generation than its end, it would be forgotten first.
-    ///
-    /// When the young one is full, a new one takes its place. Allocating a table and dropping one each take the time of
-    /// many requests, so both are done without the lock.
     fn with_room(&self, chunks: usize) -> MutexGuard<'_, Generations> {
-        loop {
-            let generations = self.0.lock();
-            if generations.have_room(chunks) {
-                return generations;
-            }
-            drop(generations);
-            let mut spare = Chunks::default();
-            let mut generations = self.0.lock();
-            // Another request may have begun a generation meanwhile.
-            if !generations.have_room(chunks) {
-                spare = generations.begin(spare);
-            }
-            drop(generations);
-            drop(spare);
+        let mut generations = self.0.lock();
+        if generations.young.len() + chunks > Self::GENERATION_CHUNKS {
+            let Generations { young, old, .. } = &mut *generations;
+            swap(young, old);
+            young.clear();
         }
+        generations
     }
 }
 
@@ -214,7 +203,7 @@ impl Generations {
         let is_new =
             |held: &[(Number, usize)], holder: &Number| *holder != 0 && held.iter().all(|(known, _)| known != holder);
         let mut held = Vec::with_capacity(History::HOLDERS);
-        // The search mostly ends among the last chunks, and those behind that are written next.
+        // Each step of a search would wait for memory. The chunks that the endpoint lacks are written next.
         for chunk in chunks.iter().rev().take(History::CHUNKS_AT_ONCE) {
             self.young.prefetch(chunk ^ space);
         }
@@ -248,15 +237,6 @@ impl Generations {
 
     fn get_mut(&mut self, key: u64) -> Option<&mut Holders> {
         self.young.get_mut(key).or_else(|| self.old.get_mut(key))
-    }
-
-    fn have_room(&self, chunks: usize) -> bool {
-        self.young.len() + chunks <= History::GENERATION_CHUNKS
-    }
-
-    /// Begins a generation: `young` replaces the young one, which becomes the old one. Returns the previous old one.
-    fn begin(&mut self, young: Chunks) -> Chunks {
-        replace(&mut self.old, replace(&mut self.young, young))
     }
 
     /// Makes an endpoint the latest holder of a chunk. Returns whether it was a holder before.
@@ -403,27 +383,6 @@ mod tests {
         drop(generations);
         assert_eq!(history.leading_tokens(0, &kept, &[1]), [192]);
         assert_eq!(history.leading_tokens(0, &lost, &[1]), [0]);
-    }
-
-    #[test]
-    fn concurrent_requests_that_find_a_full_generation_begin_only_one() {
-        let history = History::default();
-        for number in 0..History::GENERATION_CHUNKS as u64 {
-            history.set_session_endpoint(session(number, b"before"), 1);
-        }
-        let start = std::sync::Barrier::new(8);
-        std::thread::scope(|scope| {
-            for number in 0..8 {
-                let history = &history;
-                let start = &start;
-                scope.spawn(move || {
-                    start.wait();
-                    history.set_session_endpoint(session(number, b"now"), 2);
-                });
-            }
-        });
-        assert_eq!(history.session_endpoint(session(0, b"before")), Some(1), "two generations would have forgotten it");
-        assert!((0..8).all(|number| history.session_endpoint(session(number, b"now")) == Some(2)));
     }
 
     #[test]

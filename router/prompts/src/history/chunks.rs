@@ -2,7 +2,8 @@
 //!
 //! The table is larger than a processor's cache, so that most lookups wait for memory, a hundred nanoseconds or more.
 //! Unlike the standard library's table, this one can prefetch the entries of later lookups, so that these waits
-//! overlap. It uses open addressing with linear probing. Single chunks are never removed.
+//! overlap. It uses open addressing with linear probing. Single chunks are never removed, but all of them at once,
+//! without touching their slots: each slot says in which round of the table's use it was written.
 
 use prefetch_index::prefetch_index;
 use weft_engines::endpoint::Number;
@@ -14,10 +15,12 @@ pub(super) type Holders = [Number; History::HOLDERS];
 
 #[derive(Debug)]
 pub(super) struct Chunks {
-    /// Slots with the fingerprint of a chunk and its holders, side by side so that one access to memory loads both.
-    /// With the fingerprint zero, a slot is free.
+    /// Slots with the [label](Self::label) of a chunk and its holders, side by side so that one access to memory loads
+    /// both. A slot with the label of another round is free.
     slots: Vec<(u64, Holders)>,
     len: usize,
+    /// Never zero, which is the round of slots that were never written.
+    round: u8,
     /// Random odd factor that fingerprints are multiplied by. Without it, callers who can compute fingerprints could
     /// have all of theirs collide.
     factor: u64,
@@ -33,23 +36,30 @@ impl Chunks {
     }
 
     pub(super) fn get(&self, key: u64) -> Option<&Holders> {
-        let (there, holders) = &self.slots[self.slot(key)];
-        (*there == key).then_some(holders)
+        self.slot(key).ok().map(|slot| &self.slots[slot].1)
     }
 
     pub(super) fn get_mut(&mut self, key: u64) -> Option<&mut Holders> {
-        let slot = self.slot(key);
-        let (there, holders) = &mut self.slots[slot];
-        (*there == key).then_some(holders)
+        self.slot(key).ok().map(|slot| &mut self.slots[slot].1)
     }
 
     pub(super) fn get_or_insert_with(&mut self, key: u64, holders: impl FnOnce() -> Holders) -> &mut Holders {
-        let slot = self.slot(key);
-        if self.slots[slot].0 != key {
-            self.slots[slot] = (key, holders());
+        let slot = self.slot(key).unwrap_or_else(|free| {
+            self.slots[free] = (self.label(key), holders());
             self.len += 1;
-        }
+            free
+        });
         &mut self.slots[slot].1
+    }
+
+    /// Removes all chunks.
+    pub(super) fn clear(&mut self) {
+        self.len = 0;
+        self.round = self.round.checked_add(1).unwrap_or_else(|| {
+            // Takes some milliseconds, once in millions of requests.
+            self.slots.fill(Default::default());
+            1
+        });
     }
 
     /// Prefetches the slot of a chunk that will be looked up soon.
@@ -57,13 +67,21 @@ impl Chunks {
         prefetch_index(&self.slots, self.first_slot(key));
     }
 
-    /// The slot that a chunk is in, or would be inserted into.
-    fn slot(&self, key: u64) -> usize {
+    /// The slot that a chunk is in, or `Err` with the one that it would be inserted into.
+    fn slot(&self, key: u64) -> Result<usize, usize> {
         let mut slot = self.first_slot(key);
-        while self.slots[slot].0 != key && self.slots[slot].0 != 0 {
-            slot = (slot + 1) % Self::SLOTS;
+        loop {
+            match self.slots[slot].0 {
+                label if label == self.label(key) => return Ok(slot),
+                label if label as u8 != self.round => return Err(slot),
+                _ => slot = (slot + 1) % Self::SLOTS,
+            }
         }
-        slot
+    }
+
+    /// 56 bits of a chunk's fingerprint, and the round.
+    fn label(&self, key: u64) -> u64 {
+        key << u8::BITS | u64::from(self.round)
     }
 
     fn first_slot(&self, key: u64) -> usize {
@@ -75,7 +93,7 @@ impl Default for Chunks {
     /// An empty table of its full size, since growing it would block all requests for milliseconds. Zeroed memory is
     /// not taken from the system until it is written.
     fn default() -> Self {
-        Self { slots: vec![(0, Holders::default()); Self::SLOTS], len: 0, factor: rand::random::<u64>() | 1 }
+        Self { slots: vec![(0, Holders::default()); Self::SLOTS], len: 0, round: 1, factor: rand::random::<u64>() | 1 }
     }
 }
 
@@ -95,5 +113,15 @@ mod tests {
         chunks.get_mut(7).unwrap()[0] = 9;
         assert_eq!(keys.map(|key| chunks.get(key).unwrap()[0]), [1, 2, 9, 4]);
         assert_eq!(chunks.len(), 4);
+    }
+
+    #[test]
+    fn a_chunk_that_was_removed_does_not_come_back_in_a_later_round() {
+        let mut chunks = Chunks::default();
+        chunks.get_or_insert_with(7, Holders::default);
+        for round in 0..600 {
+            chunks.clear();
+            assert_eq!((chunks.get(7), chunks.get(0), chunks.len()), (None, None, 0), "{round}");
+        }
     }
 }
