@@ -16,6 +16,7 @@
 //! others(k)  = (requests at k + 1 + 2 · 8 · those that wait) · prefill(k)
 //!              + requests at k · length · time to read a token · prompt
 //! full(k)    = 2 · haste · room(k) + 64 · min(1, fill(k))⁴ · time to compute the new tokens
+//!              + (8 + 3 · haste) · expected wait for a place that is never seen, if the answer is not streamed
 //! shared(k)  = followers / (followers + 1) of what computing a common prefix adds to first(k) and others(k)
 //! copies(k)  = tokens copied to k's node · time to compute a token, if copies fill 5 % of its tiers
 //! avoided(k) = how long other endpoints are still preferred, if k was full or late
@@ -52,7 +53,8 @@
 //! how much context runs, how long answers get, and how much runs at an endpoint when a request waits there for no other
 //! reason. Endpoints of a model count as equally fast until their answers show a difference of a fifth. The first tokens of
 //! non-streamed answers are never seen: they are assumed to come as predicted, but not before that of a streamed answer
-//! ahead. `docs/routing-study.md` compares the policy with others.
+//! ahead. Without any streams, the speed of prompts follows from the duration of steps, and an endpoint with more requests
+//! than the others is taken to be nearer to its limit. `docs/routing-study.md` compares the policy with others.
 //!
 //! Before that, [`Queue`] decides which requests are admitted at all, and [`Fleet::hand_over`] whether a prefill-only
 //! endpoint computes the prompt first. After the answer, [`Pauses`] tells whether the session's context will be needed again.

@@ -25,7 +25,7 @@ pub(crate) struct Rate {
 #[serde(default, deny_unknown_fields)]
 pub struct Priors {
     /// Speed at which an engine computes a prompt, in tokens per second. Default 10,000: half of what an
-    /// 8-billion-parameter model does on one large GPU.
+    /// 8-billion-parameter model does on one large GPU. With the default, the speed of answers corrects it.
     pub prefill_tokens_per_second: f64,
     /// Speed at which an engine loads cached tokens from its own node, in tokens per second. Default 100,000: 13 GB/s
     /// with 128 KiB per token.
@@ -36,7 +36,7 @@ pub struct Priors {
     #[serde(skip)]
     pub peer_tokens_per_second: f64,
     /// Duration of a step that computes no prompt, as the number of prompt tokens that are computed in that time.
-    /// Default 150: reading the weights takes as long as computing 150 to 250 tokens on common GPUs.
+    /// Default 200: reading the weights takes as long as computing 150 to 250 tokens on common GPUs.
     #[serde(skip)]
     pub step_tokens: f64,
     /// Context beside which a token takes twice as long to compute, in tokens: attention then needs as many FLOPs as the
@@ -61,6 +61,21 @@ impl Priors {
     pub(crate) fn step(&self) -> Step {
         Step::assumed(self.step_tokens / self.prefill_tokens_per_second.max(1.0))
     }
+
+    /// Speed of prompts at engines with such a step, in tokens per second, until first tokens show it. Those of
+    /// non-streamed answers never do. What an operator has set holds.
+    ///
+    /// Without a step, nothing was answered yet. The engines then count as slow: if they are not, that shows at once. Slow
+    /// ones that counted as fast would seem to be done with their first prompts, and get long queues behind them.
+    pub(crate) fn prefill_by(&self, step: Option<Step>) -> f64 {
+        /// Common GPUs and models are at most so many times faster or slower than the default.
+        const FACTOR_MAX: f64 = 5.0;
+        let assumed = self.prefill_tokens_per_second;
+        if !self.learn || assumed != Self::default().prefill_tokens_per_second {
+            return assumed.max(1.0);
+        }
+        step.map_or(0.0, |step| self.step_tokens / step.empty).max(assumed / FACTOR_MAX).min(assumed * FACTOR_MAX)
+    }
 }
 
 impl Default for Priors {
@@ -69,7 +84,7 @@ impl Default for Priors {
             prefill_tokens_per_second: 10_000.0,
             local_tokens_per_second: 100_000.0,
             peer_tokens_per_second: 15_000.0,
-            step_tokens: 150.0,
+            step_tokens: 200.0,
             attention_tokens: 32_768.0,
             load_start_ms: 2.0,
             learn: true,
@@ -139,13 +154,13 @@ impl Rate {
         [self.tokens - self.believed, self.seconds - self.believed / prior].map(|sum| sum.max(0.0))
     }
 
-    /// Mean speed of several endpoints, in tokens per second: `prior` until it was measured.
-    pub(crate) fn common<'r>(all: impl Iterator<Item = &'r Self>, prior: f64) -> f64 {
+    /// Mean speed of several endpoints, in tokens per second; `None` until it was measured.
+    pub(crate) fn common<'r>(all: impl Iterator<Item = &'r Self>, prior: f64) -> Option<f64> {
         let [tokens, seconds] = all.fold([0.0; 2], |[tokens, seconds], rate| {
             let [more_tokens, more_seconds] = rate.measured(prior);
             [tokens + more_tokens, seconds + more_seconds]
         });
-        if tokens < f64::from(Self::TOKENS_MIN) { prior } else { tokens / seconds }
+        (tokens >= f64::from(Self::TOKENS_MIN)).then(|| tokens / seconds)
     }
 
     /// The rate as it would be if that `common` speed had been the prior in place of `prior`. An endpoint that is nearly
@@ -203,6 +218,14 @@ mod tests {
         }
         let learnt = rate.tokens_per_second();
         assert!((2_450.0..2_600.0).contains(&learnt), "{learnt}");
+    }
+
+    #[test]
+    fn the_duration_of_steps_corrects_the_default_speed_of_prompts_but_not_one_that_was_set() {
+        let speeds = |priors: Priors| [0.1, 0.008, 1e-6].map(|step| priors.prefill_by(Some(Step::assumed(step))));
+        assert_eq!(speeds(Priors::default()), [2_000.0, 25_000.0, 50_000.0]);
+        assert_eq!(Priors::default().prefill_by(None), 2_000.0, "nothing was answered yet");
+        assert_eq!(speeds(Priors { prefill_tokens_per_second: 300.0, ..Priors::default() }), [300.0; 3]);
     }
 
     #[test]

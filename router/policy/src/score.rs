@@ -50,6 +50,8 @@ pub(crate) struct Crowding {
     pub(crate) fill: f64,
     /// Time until there is room for the request, relative to the duration of an answer.
     pub(crate) answers: f64,
+    /// The same for a limit that cannot be seen, times the chance that there is one.
+    pub(crate) unseen_answers: f64,
     /// The request may have to wait for room, for all that the router knows.
     pub(crate) may_block: bool,
 }
@@ -115,11 +117,14 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     // Steps take longer for all others, because they read its context, too.
     let others_seconds = delayed * prefill_seconds + in_flight * length * step.each * f64::from(tokens);
     // Engines begin requests in order, so those behind it wait for room, too.
-    let full_seconds = BEHIND * haste * room_seconds + EVICTS * crowding.fill.min(1.0).powi(4) * computing_seconds;
+    let behind_seconds = BEHIND * haste * room_seconds;
+    let first_weight = FIRST_TOKEN + haste;
+    let unseen_seconds = crowding.unseen_answers * length * step.seconds(*context_tokens);
+    let evicts_seconds = EVICTS * crowding.fill.min(1.0).powi(4) * computing_seconds;
+    let full_seconds = behind_seconds + (first_weight + BEHIND * haste) * unseen_seconds + evicts_seconds;
     // Where memory is short, the prefix may be gone before its followers come.
     let followers = followers * (1.0 - crowding.fill).max(0.0).powi(3);
     let prefix_seconds = rates.prefill.seconds_for(priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached)));
-    let first_weight = FIRST_TOKEN + haste;
     let shared_seconds = followers / (followers + 1.0) * (first_weight + delayed) * prefix_seconds;
     let copies_seconds = standing.copies * rates.prefill.seconds_for(overlap.copied_tokens());
     let first_seconds = first_weight * (wait_seconds.max(fetch_seconds) + prefill_seconds);

@@ -40,6 +40,8 @@ pub(super) struct Snapshot<'c, 'a> {
     context_tokens: f64,
     /// Seconds that are left of the step that is under way.
     step_seconds: f64,
+    /// Whether anything of an answer has ever come from it.
+    has_answered: bool,
     /// Whether requests of other routers wait there.
     others_wait: bool,
     /// Cost of copying a token to its node, relative to computing one.
@@ -163,6 +165,7 @@ impl Fleet {
             prompt_seconds,
             burst: endpoint.burst(now),
             step_seconds: endpoint.rest_of_step(now),
+            has_answered: endpoint.stepped.is_some(),
             others_wait: others.waiting > 0,
             copies: endpoint.copies.weight(now, candidate.tier_tokens),
             seen: endpoint.room.seen,
@@ -178,8 +181,11 @@ impl Fleet {
     /// their own answers show a difference: a new one gets its part at once. `length`: of an answer.
     fn compare(&mut self, ask: &Ask, length: f64, snapshots: &mut [Snapshot<'_, '_>]) {
         let prior = Rate::prior(self.priors.prefill_tokens_per_second).tokens_per_second();
-        let tokens_per_second = Rate::common(snapshots.iter().map(|snapshot| &snapshot.rates.prefill), prior);
         let step = Pace::common(snapshots.iter().map(|snapshot| &snapshot.pace), self.priors.step());
+        let measured = Rate::common(snapshots.iter().map(|snapshot| &snapshot.rates.prefill), prior);
+        let answered = || snapshots.iter().any(|snapshot| snapshot.has_answered).then_some(step);
+        let tokens_per_second = measured.unwrap_or_else(|| self.priors.prefill_by(answered()));
+        let mean_in_flight = mean_in_flight(snapshots);
         let seen = Seen::at_any(snapshots.iter().map(|snapshot| &snapshot.seen));
         for snapshot in snapshots {
             snapshot.rates.prefill = snapshot.rates.prefill.among(tokens_per_second, prior);
@@ -188,6 +194,9 @@ impl Fleet {
                 endpoint.step = snapshot.step;
                 endpoint.prefill = snapshot.rates.prefill;
                 snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, &seen);
+                if !ask.streamed {
+                    snapshot.crowding.unseen_answers = seen.unseen_wait(snapshot.in_flight.into(), mean_in_flight);
+                }
             }
         }
     }
@@ -290,6 +299,10 @@ impl Fleet {
     }
 }
 
+fn mean_in_flight(snapshots: &[Snapshot<'_, '_>]) -> f64 {
+    snapshots.iter().map(|snapshot| f64::from(snapshot.in_flight)).sum::<f64>() / snapshots.len() as f64
+}
+
 /// Requests that wait at all endpoints, for each second that their prompts take.
 fn waiting_per_second(snapshots: &[Snapshot<'_, '_>]) -> f64 {
     let waiting: f64 = snapshots.iter().map(|snapshot| f64::from(snapshot.waiting)).sum();
@@ -302,8 +315,7 @@ fn waiting_per_second(snapshots: &[Snapshot<'_, '_>]) -> f64 {
 fn spread_adapters(snapshots: &mut [Snapshot<'_, '_>]) {
     /// This many requests more or less do not slow an endpoint down.
     const FEW: f64 = 4.0;
-    let in_flight: f64 = snapshots.iter().map(|snapshot| f64::from(snapshot.in_flight)).sum();
-    let many = in_flight / snapshots.len() as f64 - FEW;
+    let many = mean_in_flight(snapshots) - FEW;
     for snapshot in snapshots.iter_mut().filter(|snapshot| 2.0 * f64::from(snapshot.in_flight) < many) {
         snapshot.adapter_seconds = 0.0;
     }

@@ -27,7 +27,7 @@ pub(super) struct Endpoint {
     pub(super) step: Step,
     pub(super) prefill: Rate,
     /// When a step was last seen to end: a first token came, or an answer ended.
-    stepped: Option<Instant>,
+    pub(super) stepped: Option<Instant>,
     pub(super) in_flight: u32,
     pub(super) waiting: WaitingPrompts,
     arrivals: Arrivals,
@@ -171,14 +171,16 @@ impl Endpoint {
         let due = Duration::from_secs_f64(self.waiting.least_seconds(now).max(fetch_seconds) + prefill_seconds);
         // Of a guess, only what other requests there have in common with it is sure to be cached.
         let guessed_tokens = if reported { 0 } else { own_tokens.saturating_sub(computed_tokens) };
+        let work = priors.work(ask.tokens, computed_tokens);
         let prompt = Prompt {
             ticket,
             tokens: ask.tokens,
             own_tokens,
             computed_tokens,
             added_tokens: computed_tokens + terms.local_tokens + terms.peer_tokens,
-            work: priors.work(ask.tokens, computed_tokens),
+            work,
             prefill_seconds,
+            computing_seconds: self.prefill.seconds_for(work),
             evicted_seconds: self.prefill.seconds_for(priors.work(ask.tokens, guessed_tokens)),
             beginning: if terms.peer_tokens == 0 { ask.beginning.clone() } else { Beginning::default() },
             streamed: ask.streamed,

@@ -6,6 +6,9 @@
 //!
 //! Endpoints of a model usually have the same limits. So what one has shown counts for all, until they run more: otherwise,
 //! the others would get its requests until they are overfull.
+//!
+//! The wait of a non-streamed answer is never seen. All that is known then is that an endpoint with more requests than the
+//! others is more likely to have no place left.
 
 use std::time::{Duration, Instant};
 
@@ -66,6 +69,20 @@ impl Seen {
             most: all.most.max(seen.most),
         })
     }
+
+    /// Expected wait for a place behind so many `requests`, beyond that at an endpoint with the `mean` number, relative to
+    /// the duration of an answer. 0 if a limit is known.
+    pub(super) fn unseen_wait(&self, requests: f64, mean: f64) -> f64 {
+        /// Least and most places that engines are run with: vLLM's default is 256, or 1,024 on large GPUs.
+        const PLACES: [f64; 2] = [16.0, 1024.0];
+        if self.full.is_some() {
+            return 0.0;
+        }
+        // Each doubling of the places is equally likely. So the chance that there are too few grows with the surplus, and
+        // so does the wait if there are.
+        let surplus = (requests / mean.max(PLACES[0]) - 1.0).max(0.0);
+        surplus.powi(2) / 2.0 / (PLACES[1] / PLACES[0]).ln()
+    }
 }
 
 impl Room {
@@ -121,7 +138,7 @@ impl Room {
         let fill = (held.tokens + (others - running) * length) / limits.tokens;
         // In a long queue, the answers ahead of it grow to their whole length before it has its turn.
         let answers = (ends / running.max(others - ends)).max(fill - 1.0);
-        Crowding { fill, answers, may_block: for_a_place > 0.0 || fill > 0.95 }
+        Crowding { fill, answers, unseen_answers: 0.0, may_block: for_a_place > 0.0 || fill > 0.95 }
     }
 
     /// The places and the memory that the endpoint is taken to have.

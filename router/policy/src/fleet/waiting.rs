@@ -32,6 +32,8 @@ pub(super) struct Prompt {
     /// Tokens that it adds to device memory.
     pub(super) added_tokens: u32,
     pub(super) prefill_seconds: f64,
+    /// Seconds of these in which its tokens are computed. The rest is a step, which it shares with other prompts.
+    pub(super) computing_seconds: f64,
     /// Seconds more, if the tokens that are only guessed to be cached have been evicted.
     pub(super) evicted_seconds: f64,
     /// Beginning of the prompt; empty if part of it is fetched, because others may then have their turn before it.
@@ -169,7 +171,8 @@ impl WaitingPrompts {
         if turn + Duration::from_secs_f64(next.prefill_seconds) > now {
             return None;
         }
-        self.unseen_seconds += next.prefill_seconds;
+        // With a step for each, a queue that gets several prompts in a step would seem to grow forever.
+        self.unseen_seconds += next.computing_seconds;
         self.prompts.pop_front()
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_policy::{Ask, Fleet, Policy, Ticket};
+use weft_policy::{Ask, Fleet, Policy, Priors, Ticket};
 
 use crate::{PRIORS, ask, candidate};
 
@@ -67,6 +67,24 @@ fn no_answer_is_assumed_to_have_begun_before_a_streamed_one_ahead() {
     assert_eq!(world.wait(), 1.0, "the late streamed request and the one behind it");
     world.fleet.first_token(world.now, ahead);
     world.pass(1_000.0);
+    assert_eq!(world.wait(), 0.0);
+}
+
+/// Steps take a second, and the prompts that come in each of them half a second.
+#[test]
+fn prompts_that_share_a_step_form_no_queue() {
+    let fleet = Fleet::new(
+        Policy::Weft,
+        Priors { step_tokens: 10_000.0, prefill_tokens_per_second: 10_000.0, learn: false, ..PRIORS },
+    );
+    let mut world = World { fleet, ..World::new() };
+    let first = [(); 2].map(|()| world.send(false).0)[0];
+    world.fleet.ended(world.now, first);
+    for _ in 0..100 {
+        world.pass(0.2);
+        world.send(false);
+    }
+    world.pass(3.0);
     assert_eq!(world.wait(), 0.0);
 }
 

@@ -140,7 +140,7 @@ fn adapters_that_fit_everywhere_hardly_keep_requests_from_idle_endpoints() {
 /// The index does not list a document before it is computed.
 #[test]
 fn a_document_that_another_router_has_sent_is_not_computed_twice() {
-    let priors = Priors { prefill_tokens_per_second: RATE, ..Priors::default() };
+    let priors = Priors { prefill_tokens_per_second: RATE, step_tokens: 0.0, ..Priors::default() };
     let mut fleets = [(); ROUTERS].map(|()| Fleet::new(Policy::Weft, priors));
     let candidates = ["a", "b", "c"].map(crate::candidate);
     let begun = Instant::now();
