@@ -1,5 +1,5 @@
 //! Fleets to compare rules on: small and large ones, with engines that join, leave, are not equally fast, or do not report
-//! their caches.
+//! their caches. Their routers are not told how fast they are.
 
 use weft_engine_model::{Gpu, Model};
 
@@ -17,7 +17,7 @@ pub fn fleets() -> Vec<(&'static str, Setup)> {
     };
     let small = engine("llama-3.1-8b", "l4", 1);
     let large = engine("llama-3.1-8b", "h100", 1);
-    let of = |replicas, engine| Setup { replicas, engine, ..Setup::default() };
+    let of = |replicas, engine| Setup { replicas, engine, rate_error: None, ..Setup::default() };
     let part = |from_s, until_s| Some(Part { replicas: 1, from_s, until_s });
     vec![
         ("2 L4, not streamed", Setup { unstreamed: 1.0, ..of(2, small) }),

@@ -23,8 +23,9 @@ pub struct Setup {
     pub peer_bytes_per_s: f64,
     /// Delay until the index is updated with stored and evicted blocks, in seconds.
     pub index_lag_s: f64,
-    /// Speed of prompts that weft's policy assumes until it has learnt the true one, as a multiple of that.
-    pub rate_error: f64,
+    /// Speed of prompts that weft's policy assumes until it has learnt the true one, as a multiple of that. `None`: a
+    /// router's default, whatever the engines are.
+    pub rate_error: Option<f64>,
     /// Share of answers that are not streamed. A router sees their end, but not their first token.
     pub unstreamed: f64,
     /// Routers in front of the engines. Each gets a part of the requests at random.
@@ -32,7 +33,7 @@ pub struct Setup {
     /// Whether engines report their caches. If not, routers know only what they sent, as with a router alone in front of
     /// its engines.
     pub reports: bool,
-    /// Whether engines say how large their KV memory is, as vLLM and SGLang do.
+    /// Whether engines say how large their KV memory is, and how much of each prompt it had, as vLLM and SGLang can.
     pub tells_memory: bool,
 }
 
@@ -199,7 +200,7 @@ impl Default for Setup {
             disk: None,
             peer_bytes_per_s: 0.0,
             index_lag_s: 0.0,
-            rate_error: 1.0,
+            rate_error: Some(1.0),
             unstreamed: 0.0,
             routers: 1,
             reports: true,

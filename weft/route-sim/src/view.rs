@@ -10,8 +10,11 @@ pub trait Rule {
     /// Reports the first token of a streamed answer.
     fn first_token(&mut self, _now_s: f64, _number: usize) {}
 
-    /// Reports that a streamed answer has so many tokens now: once, soon after the first one.
+    /// Reports that a streamed answer has so many tokens now: soon after the first one, and then now and again.
     fn generated(&mut self, _now_s: f64, _number: usize, _tokens: u32) {}
+
+    /// Reports how many tokens of a prompt the engine had cached, just before the end of its answer.
+    fn cached(&mut self, _number: usize, _tokens: u32) {}
 
     /// Reports the end of an answer with so many tokens.
     fn ended(&mut self, _now_s: f64, _number: usize, _tokens: u32) {}

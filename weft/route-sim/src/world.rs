@@ -84,6 +84,8 @@ struct Routed {
     replica: usize,
     expected_tokens: u64,
     expected_s: f64,
+    /// Tokens of the prompt that were not computed.
+    cached_tokens: u32,
     /// Tokens of the answer so far.
     generated: u32,
     /// The prompt brings the result of a tool.
@@ -240,6 +242,7 @@ impl<'a> World<'a> {
             replica,
             expected_tokens,
             expected_s,
+            cached_tokens: 0,
             generated: 0,
             after_tool: self.routed[number].after_tool,
             loads: [device..local, fetched],
@@ -418,6 +421,7 @@ impl<'a> World<'a> {
         let request = &self.workload.requests[number];
         let from_peer = loads[1].len().min(sources.loaded);
         self.run.count(request, self.workload.block_tokens, sources, from_peer);
+        self.routed[number].cached_tokens = (sources.device + sources.loaded) as u32 * self.workload.block_tokens;
         self.run.ttft_s.push(self.now_s - arrived_s);
         if self.routed[number].after_tool {
             self.run.after_tool_s.push(self.now_s - arrived_s);
@@ -443,10 +447,13 @@ impl<'a> World<'a> {
     }
 
     fn answered(&mut self, number: usize, rule: &mut dyn Rule) {
-        let Routed { arrived_s, router, replica, .. } = self.routed[number];
+        let Routed { arrived_s, router, replica, cached_tokens, .. } = self.routed[number];
         let request = &self.workload.requests[number];
         self.run.answer_s.push(self.now_s - arrived_s);
         self.replicas[replica].in_flight[router] -= 1;
+        if self.setup.tells_memory {
+            rule.cached(number, cached_tokens);
+        }
         rule.ended(self.now_s, number, request.output_tokens);
         let node = self.node(replica);
         if rule.expects_next(self.now_s, request)

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows where a test failed")]
 
+use weft_engine_model::{Gpu, Model};
 use weft_route_sim::{Engine, Host, NAMES, Run, Setup, Traffic, Turn, Workload, fleets, rule, simulate};
 
 /// Sessions with growing prompts that share their first block. Requests arrive every `gap_s` seconds.
@@ -147,8 +148,49 @@ fn a_hot_prefix_is_spread_as_evenly_if_first_tokens_are_not_seen() {
 /// Round robin makes all steps equally long, which is best here.
 #[test]
 fn engines_that_get_several_short_prompts_in_each_step_get_them_evenly() {
-    let (_, setup) = fleets().into_iter().find(|(name, _)| *name == "8 H100").unwrap();
+    let setup = fleet("8 H100");
     let workload = Traffic::ALL[0].workload(&setup, 1.1, 12.0, 1);
     let [ours, evenly] = ["weft", "round-robin"].map(|name| run(name, &setup, &workload).mean_s());
     assert!(ours < 1.04 * evenly, "{ours} {evenly}");
+}
+
+fn fleet(name: &str) -> Setup {
+    fleets().into_iter().find(|(one, _)| *one == name).unwrap().1
+}
+
+fn traffic(name: &str) -> Traffic {
+    Traffic::ALL.into_iter().find(|traffic| traffic.name == name).unwrap()
+}
+
+/// 95th percentile of the time to the first token under weft's policy, divided by that under another one.
+fn late_beside(other: &str, setup: &Setup, workload: &Workload) -> f64 {
+    let [ours, theirs] = ["weft", other].map(|name| run(name, setup, workload).quantile_s(0.95));
+    ours / theirs
+}
+
+/// They are less than half as fast as a router assumes by default.
+#[test]
+fn slow_engines_get_no_queues_before_their_speed_is_known() {
+    let setup = fleet("64 L4");
+    let late = late_beside("round-robin", &setup, &traffic("long system prompt").workload(&setup, 0.7, 20.0, 1));
+    assert!(late < 1.05, "{late}");
+}
+
+/// Short prompts cost least where many requests run, until no place is left there.
+#[test]
+fn places_do_not_run_out_at_one_engine_if_no_wait_is_seen() {
+    let engine = Engine::of(Model::named("llama-3.1-8b").unwrap(), Gpu::named("l40s").unwrap(), 1);
+    let setup = Setup { unstreamed: 1.0, engine: Engine { requests: 64, ..engine }, ..fleet("8 H100") };
+    let traffic = Traffic { user_tokens: 750.0, answer_tokens: 300.0, ..traffic("nothing in common") };
+    let late = late_beside("least-requests", &setup, &traffic.workload(&setup, 1.0, 90.0, 0));
+    assert!(late < 3.0, "{late}");
+}
+
+/// Memory is too small for all documents.
+#[test]
+fn counts_of_cached_tokens_do_not_make_prompts_move_where_some_are_evicted() {
+    let setup = Setup { replicas: 6, ..fleet("3 L4, router alone") };
+    let traffic = Traffic { user_tokens: 150.0, answer_tokens: 75.0, ..traffic("documents") };
+    let late = late_beside("gie", &setup, &traffic.workload(&setup, 1.0, 600.0, 1));
+    assert!(late < 1.0, "{late}");
 }

@@ -1,5 +1,6 @@
 //! What routers know of engines that do not report their caches: the prompts that they sent there.
 
+use weft_engines::endpoint::KeptShare;
 use weft_prompts::fingerprints::Fingerprints;
 use weft_prompts::history::History;
 
@@ -12,6 +13,8 @@ pub(super) struct Sent {
     heard: Vec<Vec<u64>>,
     /// The number that stands for each replica in the histories.
     numbers: Vec<u16>,
+    /// What each router has learnt of each replica.
+    kept: Vec<Vec<KeptShare>>,
 }
 
 impl Sent {
@@ -20,18 +23,26 @@ impl Sent {
             histories: (0..routers).map(|_| History::new(routers > 1)).collect(),
             heard: vec![vec![0; routers]; routers],
             numbers: (1..).take(replicas).collect(),
+            kept: (0..routers).map(|_| (0..replicas).map(|_| KeptShare::default()).collect()).collect(),
         }
     }
 
-    /// Leading tokens of the prompt that each replica was sent.
-    pub(super) fn leading_tokens(&self, view: &View<'_>) -> Vec<u32> {
-        self.histories[view.router].leading_tokens(0, &fingerprints(view.request, view.block_tokens), &self.numbers)
+    /// Leading tokens of the prompt that each replica is taken to have. `dice`: any random number.
+    pub(super) fn leading_tokens(&self, view: &View<'_>, dice: u32) -> Vec<u32> {
+        let prompt = fingerprints(view.request, view.block_tokens);
+        let sent = self.histories[view.router].leading_tokens(0, &prompt, &self.numbers);
+        sent.into_iter().zip(&self.kept[view.router]).map(|(sent, kept)| kept.of(sent, || dice)).collect()
     }
 
-    /// The prompt is sent to this replica.
-    pub(super) fn add(&self, view: &View<'_>, replica: usize) {
+    /// The prompt is sent to this replica. Returns how many leading tokens of it the replica was sent before.
+    pub(super) fn add(&self, view: &View<'_>, replica: usize) -> u32 {
         let prompt = fingerprints(view.request, view.block_tokens);
-        self.histories[view.router].sent(0, &prompt, self.numbers[replica]);
+        Fingerprints::tokens_of(self.histories[view.router].sent(0, &prompt, self.numbers[replica]))
+    }
+
+    /// Of `sent` tokens that a replica was sent before, it had so many.
+    pub(super) fn found(&self, router: usize, replica: usize, tokens: u32, sent: u32) {
+        self.kept[router][replica].found(tokens, sent);
     }
 
     pub(super) fn exchange(&mut self) {

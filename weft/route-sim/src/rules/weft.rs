@@ -32,7 +32,10 @@ pub(super) struct Weft {
 #[derive(Clone, Copy)]
 struct Booked {
     router: usize,
+    replica: usize,
     ticket: Ticket,
+    /// Tokens of the prompt.
+    tokens: u32,
     /// Leading tokens of the prompt that its replica was sent before, if caches are not reported.
     guessed_tokens: u32,
 }
@@ -45,8 +48,9 @@ impl Weft {
         let endpoint = |number: usize| format!("e{number:02}").parse().expect("a letter and digits are a name");
         let node = |number: usize| format!("n{number:02}").parse().expect("a letter and digits are a name");
         let per_token = |bytes_per_s: f64| bytes_per_s / setup.engine.kv_bytes;
+        let assumed = setup.rate_error.map(|error| error / setup.engine.speeds.token_s);
         let priors = Priors {
-            prefill_tokens_per_second: setup.rate_error / setup.engine.speeds.token_s,
+            prefill_tokens_per_second: assumed.unwrap_or(Priors::default().prefill_tokens_per_second),
             local_tokens_per_second: per_token(setup.host.map_or(0.0, |host| host.bytes_per_s)),
             peer_tokens_per_second: per_token(setup.peer_bytes_per_s),
             ..Priors::default()
@@ -120,7 +124,7 @@ impl Rule for Weft {
         });
         let held = self.nodes.iter().zip(lent).filter(|(_, lent)| fabric && *lent > 0);
         let nodes: Vec<_> = held.map(|(node, lent)| (node.clone(), tokens(lent))).collect();
-        let sent = self.sent.as_ref().map(|sent| sent.leading_tokens(view));
+        let sent = self.sent.as_ref().map(|sent| sent.leading_tokens(view, (dice >> 32) as u32));
         let candidates: Vec<_> = self
             .endpoints
             .iter()
@@ -153,11 +157,10 @@ impl Rule for Weft {
         let decision = decided.expect("some endpoint is usable");
         let picked = &decision.considered[decision.picked];
         let replica = self.endpoints.iter().position(|endpoint| *endpoint == picked.endpoint).unwrap_or(0);
-        let guessed_tokens = sent.map_or(0, |sent| sent[replica]);
-        self.booked.insert(view.number, Booked { router: view.router, ticket: decision.ticket, guessed_tokens });
-        if let Some(sent) = &self.sent {
-            sent.add(view, replica);
-        }
+        let guessed_tokens = self.sent.as_ref().map_or(0, |sent| sent.add(view, replica));
+        let booked =
+            Booked { router: view.router, replica, ticket: decision.ticket, tokens: ask.tokens, guessed_tokens };
+        self.booked.insert(view.number, booked);
         let from = picked.peer.as_ref().filter(|_| picked.terms.source == Source::Peer);
         let from = from.and_then(|peer| self.nodes.iter().position(|node| node == peer));
         let peer = from.map_or(Peer::Never, |node| Peer::From(node * view.setup.node_replicas));
@@ -167,7 +170,7 @@ impl Rule for Weft {
 
     fn first_token(&mut self, now_s: f64, number: usize) {
         let now = self.at(now_s);
-        if let Some(&Booked { router, ticket, guessed_tokens }) = self.booked.get(&number) {
+        if let Some(&Booked { router, ticket, guessed_tokens, .. }) = self.booked.get(&number) {
             self.fleets[router].first_token_unsure(now, ticket, guessed_tokens);
         }
     }
@@ -176,6 +179,16 @@ impl Rule for Weft {
         let now = self.at(now_s);
         if let Some(&Booked { router, ticket, .. }) = self.booked.get(&number) {
             self.fleets[router].generated(now, ticket, tokens);
+        }
+    }
+
+    fn cached(&mut self, number: usize, cached: u32) {
+        let Some(&Booked { router, replica, ticket, tokens, guessed_tokens }) = self.booked.get(&number) else {
+            return;
+        };
+        self.fleets[router].computed(ticket, tokens - cached);
+        if let Some(sent) = self.sent.as_ref().filter(|_| guessed_tokens > 0) {
+            sent.found(router, replica, cached, guessed_tokens);
         }
     }
 

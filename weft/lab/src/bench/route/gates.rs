@@ -134,8 +134,8 @@ fn worst_fault(cells: &Cells<'_>) -> anyhow::Result<f64> {
         let mean = plain.mean_s("weft")?;
         for faulty in [
             plain.with(|setup| setup.index_lag_s = 0.1),
-            plain.with(|setup| setup.rate_error = 0.5),
-            plain.with(|setup| setup.rate_error = 2.0),
+            plain.with(|setup| setup.rate_error = Some(0.5)),
+            plain.with(|setup| setup.rate_error = Some(2.0)),
         ] {
             worst = worst.max(faulty.mean_s("weft")? / mean);
         }
