@@ -70,7 +70,10 @@ const LADDER: &[(&str, &[&str])] = &[
     ),
     ("weft-engine-model", &[]),
     ("weft-engine-sim", &["weft-engine-model", "weft-node-client", "weft-tokens", "weft-service"]),
-    ("weft-route-sim", &["weft-engine-model", "weft-policy", "weft-prompts", "weft-attach", "weft-store"]),
+    (
+        "weft-route-sim",
+        &["weft-engine-model", "weft-engines", "weft-policy", "weft-prompts", "weft-attach", "weft-store"],
+    ),
     ("weft-command", &["weft-metadata-client", "weft-transport", "weft-service"]),
     (
         "weft-cluster",
