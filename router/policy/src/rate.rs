@@ -63,7 +63,7 @@ impl Priors {
     }
 
     /// Speed of prompts at engines with such a step, in tokens per second, until first tokens show it. Those of
-    /// non-streamed answers never do. What an operator has set holds.
+    /// non-streamed answers never do. A setting other than the default holds.
     ///
     /// Without a step, nothing was answered yet. The engines then count as slow: if they are not, that shows at once. Slow
     /// ones that counted as fast would seem to be done with their first prompts, and get long queues behind them.

@@ -40,7 +40,7 @@ pub(super) struct Snapshot<'c, 'a> {
     context_tokens: f64,
     /// Seconds that are left of the step that is under way.
     step_seconds: f64,
-    /// Whether anything of an answer has ever come from it.
+    /// Whether a first token has ever come from it, or a request there has ended in any way.
     has_answered: bool,
     /// Whether requests of other routers wait there.
     others_wait: bool,
