@@ -78,6 +78,11 @@ impl Admission {
         }
     }
 
+    /// Whether requests wait in the router while all engines of their model are full.
+    pub(crate) fn holds(&self) -> bool {
+        self.config.hold
+    }
+
     /// Lets a request into the router, unless its tenant has reached its limit of requests in flight.
     pub(crate) fn admit(&self, caller: &Caller) -> Result<Option<Admitted>, Refusal> {
         self.in_flight.admit(caller).map_err(|in_flight| Refusal::TenantBusy { in_flight })

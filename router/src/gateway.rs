@@ -48,7 +48,7 @@ use weft_prompts::prompt::Prompts;
 
 use self::access_log::{LogLine, Watched};
 use self::attempt::Routed;
-pub(crate) use self::attempt::Routing;
+pub(crate) use self::attempt::{Lines, Routing};
 use self::body::discard;
 pub(crate) use self::head::{LetIn, Visit};
 use crate::admission::Admission;
@@ -87,6 +87,7 @@ pub(crate) struct Gateway {
     pub(crate) discovery: Discovery,
     pub(crate) paused: Paused,
     pub(crate) fleet: Arc<Mutex<Fleet>>,
+    pub(crate) lines: Lines,
     pub(crate) prompts: Arc<Prompts>,
     /// `None` without a fabric, since there are no nodes to send hints to.
     pub(crate) hints: Option<Arc<Hints>>,

@@ -26,7 +26,7 @@ pub struct ModelCounts {
     pub requests: [IntCounter; Outcome::ALL.len()],
     /// Requests in flight, including those that wait.
     pub in_flight: IntGauge,
-    /// Requests that wait in the router's queue, or for an engine.
+    /// Requests that wait in the router's queue, for an engine, or for room there.
     pub waiting: IntGauge,
     /// In the order of `HITS`.
     ttft: [Histogram; HITS.len()],
@@ -46,7 +46,7 @@ metrics! {
         requests: IntCounterVec("weft_router_requests_total"; "outcome", "model"),
         /// Requests in flight, including those that wait.
         in_flight: IntGaugeVec("weft_router_in_flight_requests"; "model"),
-        /// Requests that wait in the router's queue, or for their model to have an engine.
+        /// Requests that wait in the router: in its queue, for room at an engine, or for their model to have one.
         waiting: IntGaugeVec("weft_router_admission_waiting_requests"; "model"),
         /// Time from when the whole request has arrived to the first byte of a streamed answer, by how much of the
         /// prompt was expected to be cached. full: nine tenths or more.

@@ -7,6 +7,7 @@ mod arrivals;
 mod decide;
 mod endpoint;
 mod hand_over;
+mod hold;
 mod prefixes;
 mod room;
 mod running;
@@ -42,6 +43,8 @@ pub struct Fleet {
     coming: Coming,
     lengths: Lengths,
     popular: Popular,
+    /// When a request was last found to wait at any endpoint for longer than its prompt explains.
+    late: Option<Instant>,
 }
 
 /// An endpoint, as shown to operators.
@@ -118,6 +121,7 @@ impl Fleet {
             coming: Coming::default(),
             lengths: Lengths::default(),
             popular: Popular::default(),
+            late: None,
         }
     }
 

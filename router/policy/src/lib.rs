@@ -17,6 +17,7 @@
 //!              + requests at k · length · time to read a token · prompt
 //! full(k)    = 2 · haste · room(k) + 64 · min(1, fill(k))⁴ · time to compute the new tokens
 //!              + (8 + 3 · haste) · expected wait for a place that is never seen, if the answer is not streamed
+//!              + 2 · 8 · (8 + haste) · min(1, fill(k) without the request)⁴ · twice(k) · answer(k)
 //! shared(k)  = followers / (followers + 1) of what computing a common prefix adds to first(k) and others(k)
 //! copies(k)  = tokens copied to k's node · time to compute a token, if copies fill 5 % of its tiers
 //! avoided(k) = how long other endpoints are still preferred, if k was full or late
@@ -40,7 +41,8 @@
 //!   memory is short evicts what sessions there will need again. *Fill* is the tokens of all requests at k, those of a
 //!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, the term is
 //!   0 unless an endpoint was full lately. Once k is full, each new token evicts one, however many wait: if fill counted
-//!   beyond 1, sessions would move between overloaded endpoints.
+//!   beyond 1, sessions would move between overloaded endpoints. *Twice* is the share of k's memory that a prefix would take
+//!   which is in use elsewhere, but not at k. Even if k has it cached, that memory is lost to others during the answer.
 //! - `shared`: a prefix that many requests have is computed once at k for all that follow, so the first does not bear
 //!   the whole cost. Otherwise, an endpoint that lacks a long system prompt would get nothing. The fuller k is, the
 //!   fewer *followers* count.
@@ -56,8 +58,9 @@
 //! ahead. Without any streams, the speed of prompts follows from the duration of steps, and an endpoint with more requests
 //! than the others is taken to be nearer to its limit. `docs/routing-study.md` compares the policy with others.
 //!
-//! Before that, [`Queue`] decides which requests are admitted at all, and [`Fleet::hand_over`] whether a prefill-only
-//! endpoint computes the prompt first. After the answer, [`Pauses`] tells whether the session's context will be needed again.
+//! Before that, [`Queue`] decides which requests are admitted at all, [`Fleet::holds`] whether one waits in the router
+//! because all endpoints are full, and [`Fleet::hand_over`] whether a prefill-only endpoint computes the prompt first.
+//! After the answer, [`Pauses`] tells whether the session's context will be needed again.
 //!
 //! # Invariants
 //! - an endpoint that is not usable is never picked;
@@ -78,6 +81,7 @@ mod decision;
 mod fleet;
 mod holders;
 mod lengths;
+mod line;
 mod links;
 mod other_routers;
 mod pauses;
@@ -92,6 +96,7 @@ pub use beginning::Beginning;
 pub use coming::ComingPrompt;
 pub use decision::{Ask, Candidate, Considered, Decision, Overlap, Source, Terms, Ticket};
 pub use fleet::{EndpointView, Fleet};
+pub use line::{Hold, Line, LinePlace};
 pub use other_routers::Load;
 pub use pauses::{Expected, PauseEvent, Pauses};
 pub use rate::Priors;

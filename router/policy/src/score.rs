@@ -35,6 +35,8 @@ pub(crate) struct Standing {
     /// Seconds until a request that is sent there now would have its turn, if there is room for it.
     pub(crate) wait: f64,
     pub(crate) crowding: Crowding,
+    /// Leading tokens that the prompt has in common with a request there.
+    pub(crate) shared_tokens: u32,
     /// Seconds for loading the request's adapter.
     pub(crate) adapter_seconds: f64,
     /// Seconds until both links of the best fetch are free.
@@ -48,6 +50,8 @@ pub(crate) struct Standing {
 pub(crate) struct Crowding {
     /// Tokens that need KV memory there, relative to those that fit.
     pub(crate) fill: f64,
+    /// The part of that which the request adds.
+    pub(crate) added: f64,
     /// Time until there is room for the request, relative to the duration of an answer.
     pub(crate) answers: f64,
     /// The same for a limit that cannot be seen, times the chance that there is one.
@@ -121,7 +125,14 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let first_weight = FIRST_TOKEN + haste;
     let unseen_seconds = crowding.unseen_answers * length * step.seconds(*context_tokens);
     let evicts_seconds = EVICTS * crowding.fill.min(1.0).powi(4) * computing_seconds;
-    let full_seconds = behind_seconds + (first_weight + BEHIND * haste) * unseen_seconds + evicts_seconds;
+    // Of the memory that the request adds, this much is for a prefix that is in use elsewhere.
+    let added_tokens = tokens.saturating_sub(standing.shared_tokens).max(1);
+    let twice =
+        crowding.added * f64::from(prefix_tokens.saturating_sub(standing.shared_tokens)) / f64::from(added_tokens);
+    let is_short = (crowding.fill - crowding.added).min(1.0).powi(4);
+    let twice_seconds = BEHIND * FIRST_TOKEN * first_weight * is_short * twice * answer_seconds;
+    let full_seconds =
+        behind_seconds + (first_weight + BEHIND * haste) * unseen_seconds + evicts_seconds + twice_seconds;
     // Where memory is short, the prefix may be gone before its followers come.
     let followers = followers * (1.0 - crowding.fill).max(0.0).powi(3);
     let prefix_seconds = rates.prefill.seconds_for(priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached)));
@@ -164,6 +175,7 @@ mod tests {
             context_tokens: 0.0,
             wait,
             crowding: Crowding::default(),
+            shared_tokens: 0,
             adapter_seconds: 0.0,
             links: 0.0,
             copies: 0.0,

@@ -360,6 +360,13 @@ impl Prompts {
         Ok(prompt)
     }
 
+    /// Asks the index again where a prompt is cached. `model`: one with the keys that the prompt was read for.
+    pub fn look_up_again(&self, prompt: &mut Prompt, model: &Model) {
+        for (under, key) in prompt.under.iter_mut().zip(&model.keys) {
+            under.holdings = holdings(&under.blocks, key.block_tokens, &*self.residency);
+        }
+    }
+
     async fn tokenise(
         &self,
         surface: Surface,

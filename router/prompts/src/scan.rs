@@ -42,6 +42,8 @@ pub struct Scan<'a> {
     pub stream: bool,
     /// The client asks for more than one answer (`n`).
     pub several: bool,
+    /// The client asks engines for a `priority`, other than their default of 0.
+    pub has_priority: bool,
     /// The members that the prompt is made of, in the order in which templates use them: tools, system, messages or
     /// text.
     prompt: [Part<'a>; 3],
@@ -277,6 +279,7 @@ impl<'a> Walk<'a> {
                     // object, and not the prompt.
                     "text" | "input_ids" | "token_ids" if matches!(value, [b'"' | b'[', ..]) => scan.prompt[2] = part,
                     "n" => scan.several |= is_several(value),
+                    "priority" => scan.has_priority = !matches!(value, b"0" | b"null"),
                     "vllm_xargs" => scan.full_report = full_report(value, start),
                     "sampling_params" => {
                         scan.several |= samples_several(value);

@@ -23,6 +23,9 @@ pub struct AdmissionConfig {
     /// answered 429 at once. Default 30 s.
     #[serde(with = "duration")]
     pub wait_within: Duration,
+    /// Whether requests wait in the router while all engines of their model are full, so that each goes to the engine
+    /// that has room first (docs/overload.md). With false, they wait in the engines' queues. Default true.
+    pub hold: bool,
     /// Settings of each tenant that `tenants` does not name, and of callers without an API key.
     pub tenant: TenantShare,
     /// Settings of single tenants, by name. Default none.
@@ -98,6 +101,7 @@ impl Default for AdmissionConfig {
             passing: 0,
             waiting: 1024,
             wait_within: Duration::from_secs(30),
+            hold: true,
             tenant: TenantShare::default(),
             tenants: BTreeMap::new(),
         }

@@ -7,8 +7,8 @@ use weft_types::{by_label, metrics};
 metrics! {
     /// Family `weft_router_admission_*`.
     pub(crate) struct Metrics {
-        /// Time that requests waited in the admission queue before they were let through or refused; requests that did
-        /// not wait are left out.
+        /// Time that requests waited in the admission queue, or for room at an engine, before they were let through
+        /// or refused; requests that did not wait are left out.
         waited: Histogram("weft_router_admission_wait_seconds", buckets(0.001, 16)),
         refused: Refused,
     }

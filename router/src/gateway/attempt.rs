@@ -3,6 +3,7 @@
 
 mod deadline;
 mod decide;
+mod hold;
 mod prefill;
 mod priority;
 
@@ -23,7 +24,9 @@ use weft_prompts::scan::Retention;
 use weft_types::EndpointId;
 
 use self::decide::Picked;
+pub(crate) use self::hold::Lines;
 use super::Gateway;
+use super::salts::Isolated;
 use crate::exchange::Exchange;
 use crate::refusal::Refusal;
 use crate::request_id::RequestId;
@@ -52,6 +55,10 @@ pub(crate) struct Routing {
     /// Parts of the prompt that the client asks to have kept.
     pub(super) retentions: Vec<Retention>,
     pub(crate) streamed: bool,
+    /// Whether it may wait in the router while all engines are full.
+    pub(super) may_be_held: bool,
+    /// Which engines keep callers with different salts apart on its path.
+    pub(super) isolated: Isolated,
     pub(crate) bodies: Bodies,
     pub(super) body_read_at: Instant,
     /// When admission let the request through to the engines.
@@ -78,8 +85,12 @@ impl Gateway {
     ) -> Result<Routed, Refusal> {
         self.check_deadline(routing, |_| false, exchange)?;
         let mut tried = Vec::new();
-        if !routing.prompt.prefill.is_empty() {
-            // Boxed, since few requests need it: otherwise it would enlarge the future of every request.
+        let mut in_line = None;
+        // Boxed, since few requests need these: otherwise they would enlarge the future of every request.
+        if self.may_hold(routing) {
+            in_line = Some(Box::pin(self.hold(routing, exchange)).await?);
+            tried = self.gone(&routing.model);
+        } else if !routing.prompt.prefill.is_empty() {
             Box::pin(self.prefill_through_nodes(routing, &request.headers)).await;
             // Endpoints may have gone in the meantime.
             tried = self.gone(&routing.model);
@@ -101,6 +112,7 @@ impl Gateway {
                 sleep(ELSEWHERE_WITHIN.mul_f64(rand::random())).await;
             }
             let Some(mut picked) = tries.pick() else { break };
+            drop(in_line.take());
             tries.exchange.begin_span(&picked.served.endpoint.id, &mut request.headers);
             if let Some(turn) = self.turn(routing, &picked.terms) {
                 request.headers.insert(TURN_HEADER, turn);

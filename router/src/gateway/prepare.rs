@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use weft_engines::endpoint::PrefillRole;
+use weft_engines::endpoint::{PrefillRole, TURN_HEADER};
 use weft_engines::models::Model;
 use weft_engines::upstream::Bodies;
 use weft_prompts::caller::Caller;
@@ -49,6 +49,7 @@ impl Gateway {
         let sender = Sender::of(&visit.caller, self.callers.know_tenants(), surface, &scan, &body)?;
         let responses = StoredResponses::read(surface, &body, &visit.caller, &id)?;
         let may_serve = self.may_serve(visit, headers, &scan, &sender, responses.previous.as_deref()).await?;
+        let has_choice = matches!(may_serve, MayServe::Isolating { .. });
         let number = OnceLock::new();
         let chat = || *number.get_or_init(|| chat_number(session, &scan, &body));
         let query = ModelQuery { name: scan.model.as_deref(), may_serve, chat: &chat, deadline };
@@ -63,6 +64,8 @@ impl Gateway {
         let session = session.or(scan.cache_key);
         let salt = prompt.salt.as_deref().unwrap_or(sender.caller.salt());
         let bodies = bodies(&scan, &body, salt, responses.name.as_deref(), &mut visit.exchange)?;
+        // Only an engine can let a request with a priority pass others.
+        let has_priority = self.engine_priority || scan.has_priority || headers.contains_key(TURN_HEADER);
         Ok(Routing {
             id,
             clients_id: clients_id(headers),
@@ -71,6 +74,8 @@ impl Gateway {
             // The first event of `/v1/responses` shows no speed: engines report failures in it, too, and may hold it back
             // until a whole message is generated.
             streamed: scan.stream && surface != Surface::Responses,
+            may_be_held: self.admission.holds() && surface.has_prompt() && has_choice && !has_priority,
+            isolated: visit.isolated,
             bodies,
             caller: sender.caller,
             model,

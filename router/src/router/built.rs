@@ -33,7 +33,7 @@ use crate::callers::{Callers, KeyFile};
 use crate::config::{Config, HealthConfig};
 use crate::cors::Cors;
 use crate::explain::Explain;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Lines};
 use crate::health;
 use crate::metrics::{Metrics, ShownAnswers};
 use crate::traces::Traces;
@@ -111,6 +111,7 @@ impl Built {
             has_tokenizers: watch::Sender::new(!models.awaits_tokenizers),
             models: ArcSwap::new(models),
             fleet: Arc::new(Mutex::new(Fleet::new(config.policy, config.priors))),
+            lines: Lines::default(),
             hints,
             prompts: Arc::new(Prompts::new(
                 residency,

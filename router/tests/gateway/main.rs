@@ -16,6 +16,7 @@ mod engine;
 mod explain;
 mod ext_proc;
 mod failure;
+mod hold;
 mod hub;
 mod keys;
 mod kubernetes;

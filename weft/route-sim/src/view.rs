@@ -1,11 +1,24 @@
 //! Input and output of a routing rule.
 
+use weft_policy::{Ask, Beginning, Hold};
+
 use crate::{Request, Setup};
 
 /// A routing rule.
 pub trait Rule {
     /// Picks the replica for a request. `dice`: any random number.
     fn route(&mut self, view: &View<'_>, dice: u64) -> Choice;
+
+    /// Whether a router has to ask [`Rule::holds`] before it routes a request.
+    fn may_hold(&self, _now_s: f64, _router: usize) -> bool {
+        false
+    }
+
+    /// Whether a request that has waited in its router for `held_s` seconds goes on waiting. `is_first`: no other has
+    /// waited there longer.
+    fn holds(&mut self, _view: &View<'_>, _held_s: f64, _is_first: bool) -> Option<Hold> {
+        None
+    }
 
     /// Reports the first token of a streamed answer.
     fn first_token(&mut self, _now_s: f64, _number: usize) {}
@@ -53,6 +66,18 @@ pub struct View<'a> {
 }
 
 impl View<'_> {
+    /// The request as weft's policy needs it.
+    pub(crate) fn ask(&self) -> Ask {
+        let chunks = self.request.blocks.iter().copied().map(u64::from).collect();
+        let beginning = Beginning::new(0, self.block_tokens, chunks);
+        Ask { tokens: self.request.input_tokens, beginning, streamed: self.streamed, adapter: None }
+    }
+
+    /// Tokens in so many blocks.
+    pub(crate) fn tokens(&self, blocks: usize) -> u32 {
+        blocks as u32 * self.block_tokens
+    }
+
     /// Replicas that take new requests.
     pub(crate) fn usable(&self) -> impl Iterator<Item = usize> + Clone {
         (0..self.engines.len()).filter(|replica| self.engines[*replica].serves)

@@ -1,20 +1,22 @@
 //! Simulates the events of a run in the order of virtual time.
 
+mod routers;
+
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::ops::Range;
 
-use rand::{Rng, RngCore, SeedableRng};
+use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 use weft_engine_model as model;
-use weft_policy::Fleet;
+use weft_policy::{Fleet, Line, LinePlace};
 
 use crate::disk::Disk;
 use crate::index::{BlockPlace, Index};
 use crate::links::Links;
 use crate::node::{Change, Loads, Node};
 use crate::replica::{Backlog, Replica};
-use crate::view::{Choice, EngineView, Peer, Rule, View};
+use crate::view::{Choice, EngineView, Peer, Rule};
 use crate::{Run, Setup, TooLarge, Workload};
 
 /// An item with a time. The earliest one compares as the greatest, so that a max-heap returns it first.
@@ -30,6 +32,8 @@ struct At<T> {
 enum Event {
     /// A request arrives.
     Arrives(usize),
+    /// A request that is held at this place of its router asks again, if it is still the first there.
+    Asks(usize, LinePlace),
     /// The loads of a request are done.
     Loaded(usize),
     /// The steps of a replica end, if they still have this version.
@@ -50,6 +54,7 @@ pub fn simulate(setup: &Setup, workload: &Workload, rule: &mut dyn Rule, seed: u
         world.now_s = event.at;
         match event.what {
             Event::Arrives(number) => world.arrives(number, rule),
+            Event::Asks(number, place) => world.asks(number, place, rule),
             Event::Loaded(number) => world.loaded(number),
             Event::Ends(replica, version) if version == world.replicas[replica].version => world.ends(replica, rule),
             Event::Ends(..) => {}
@@ -72,6 +77,8 @@ struct World<'a> {
     index: Index,
     dice: ChaCha8Rng,
     routed: Vec<Routed>,
+    /// For each router, the numbers of the requests that it holds back.
+    lines: Vec<Line<usize>>,
     views: Vec<EngineView>,
     run: Run,
 }
@@ -137,6 +144,7 @@ impl<'a> World<'a> {
             index: Index::new(workload.blocks, setup.disk.is_some(), setup.index_lag_s),
             dice: ChaCha8Rng::seed_from_u64(seed),
             routed: vec![Routed::default(); workload.requests.len()],
+            lines: (0..setup.routers).map(|_| Line::default()).collect(),
             views: Vec::with_capacity(setup.replicas),
             run: Run::default(),
         }
@@ -145,52 +153,6 @@ impl<'a> World<'a> {
     fn schedule(&mut self, at: f64, what: Event) {
         self.scheduled += 1;
         self.events.push(At { at, order: self.scheduled, what });
-    }
-
-    fn arrives(&mut self, number: usize, rule: &mut dyn Rule) {
-        self.index.catch_up(self.now_s);
-        let router = self.dice.random_range(0..self.setup.routers);
-        let mut views = std::mem::take(&mut self.views);
-        views.clear();
-        views.extend((0..self.setup.replicas).map(|replica| self.view(replica, router, number)));
-        let dice = self.dice.next_u64();
-        let choice = rule.route(
-            &View {
-                now_s: self.now_s,
-                setup: self.setup,
-                number,
-                router,
-                request: &self.workload.requests[number],
-                streamed: self.streamed(number),
-                block_tokens: self.workload.block_tokens,
-                engines: &views,
-            },
-            dice,
-        );
-        self.enqueue(number, router, choice, &views);
-        self.views = views;
-    }
-
-    fn view(&self, replica: usize, router: usize, number: usize) -> EngineView {
-        let Replica { engine, in_flight, backlog, .. } = &self.replicas[replica];
-        let prompt = self.workload.reusable(&self.workload.requests[number]);
-        let held = self.index.device(replica, prompt);
-        let on_node = self.index.node(self.setup.node(replica), prompt);
-        let shared = prompt[..held].iter().take_while(|block| engine.uses(block)).count();
-        let capacity_blocks = self.setup.engine.limits(self.workload.block_tokens).blocks;
-        EngineView {
-            serves: self.setup.serves(replica, self.now_s),
-            in_flight: in_flight[router],
-            queued: u32::try_from(engine.waiting()).unwrap_or(u32::MAX),
-            waiting_tokens: backlog.tokens,
-            wait_s: backlog.wait_s(self.now_s),
-            used_blocks: engine.used_blocks(),
-            capacity_blocks,
-            used_blocks_after: engine.used_blocks() + self.total_blocks(number) - shared,
-            device_blocks: held,
-            local_blocks: on_node.max(held),
-            lent_blocks: if self.nodes.is_empty() { held } else { on_node },
-        }
     }
 
     /// Whether a router sees the request's first token. Multiples of the golden ratio spread the other requests evenly.
@@ -204,7 +166,8 @@ impl<'a> World<'a> {
     }
 
     /// Hands a request to an engine, and begins its loads.
-    fn enqueue(&mut self, number: usize, router: usize, choice: Choice, views: &[EngineView]) {
+    fn enqueue(&mut self, number: usize, choice: Choice, views: &[EngineView]) {
+        let Routed { arrived_s, router, .. } = self.routed[number];
         let replica = choice.replica;
         let workload = self.workload;
         let request = &workload.requests[number];
@@ -237,7 +200,7 @@ impl<'a> World<'a> {
         let expected_tokens = self.uncached(number, reach);
         let expected_s = self.compute_s(replica, number, reach);
         self.routed[number] = Routed {
-            arrived_s: self.now_s,
+            arrived_s,
             router,
             replica,
             expected_tokens,

@@ -31,7 +31,7 @@ pub(super) struct Snapshot<'c, 'a> {
     /// Requests that the endpoint is answering, including those of other routers.
     in_flight: u32,
     /// Those of them that have no first token yet.
-    waiting: u32,
+    pub(super) waiting: u32,
     /// Seconds until their prompts are computed.
     prompt_seconds: f64,
     /// Requests that count as waiting in any case, because they were sent lately.
@@ -50,13 +50,22 @@ pub(super) struct Snapshot<'c, 'a> {
     /// Known only when the endpoints have been compared.
     crowding: Crowding,
     /// Most leading tokens that the prompt has in common with a request there.
-    shared_tokens: u32,
+    pub(super) shared_tokens: u32,
     /// Seconds to load the request's adapter, times the likelihood that it has to be loaded.
     adapter_seconds: f64,
     /// Leading tokens of the prompt that earlier requests will have computed there by the request's turn.
     coming_tokens: u32,
     /// Share of the tokens cached there that will not be evicted before the request's turn.
     keeps: f64,
+    /// When a request there was last found to wait for longer than its prompt explains.
+    pub(super) late: Option<Instant>,
+}
+
+impl Snapshot<'_, '_> {
+    /// Seconds for a step with what runs there.
+    pub(super) fn duration_of_step(&self) -> f64 {
+        self.step.seconds(self.context_tokens)
+    }
 }
 
 impl Fleet {
@@ -80,10 +89,7 @@ impl Fleet {
         near: Option<&EndpointId>,
         dice: u64,
     ) -> Option<Decision> {
-        let usable = candidates.iter().filter(|candidate| candidate.usable);
-        let has_others = usable.clone().any(|candidate| !candidate.prefills);
-        let answering = usable.filter(|candidate| !(candidate.prefills && has_others));
-        let Weighed { snapshots, considered, outlook } = self.weigh(now, ask, answering);
+        let Weighed { snapshots, considered, outlook } = self.weigh(now, ask, answering(candidates));
         let picked = self.pick(&considered, near, dice)?;
         self.popular.add(&ask.beginning, outlook.prefix_tokens);
         let ticket = self.book(now, ask, &considered[picked], &snapshots[picked]);
@@ -125,7 +131,7 @@ impl Fleet {
         let mut least_step = f64::INFINITY;
         let mut prefix_tokens = 0;
         for snapshot in snapshots {
-            let step = snapshot.step.seconds(snapshot.context_tokens);
+            let step = snapshot.duration_of_step();
             let wait = snapshot.prompt_seconds + snapshot.crowding.answers * length * step;
             let computing =
                 snapshot.rates.prefill.seconds_for(ask.tokens.saturating_sub(snapshot.candidate.device_tokens));
@@ -149,6 +155,7 @@ impl Fleet {
         let endpoint = self.endpoints.get_or_insert_with(&candidate.endpoint, || Endpoint::new(now, &self.priors));
         endpoint.room.set_memory(candidate.memory_tokens);
         endpoint.advance(now, others, &self.priors);
+        self.late = self.late.max(endpoint.late);
         let shared_tokens = endpoint.prefixes.shared_tokens(ask);
         // A guess includes the prompts that wait there, unless the engine was found to keep nothing.
         let most = if candidate.reported { shared_tokens } else { shared_tokens.min(candidate.device_tokens) };
@@ -174,6 +181,7 @@ impl Fleet {
             adapter_seconds: ask.adapter.map_or(0.0, |adapter| endpoint.adapters.load_seconds(adapter)),
             coming_tokens: own_coming.max(self.coming.tokens(now, &candidate.endpoint, &ask.beginning)),
             keeps: endpoint.waiting.keeps(candidate.memory_tokens),
+            late: endpoint.late,
         }
     }
 
@@ -227,6 +235,7 @@ impl Fleet {
             context_tokens: snapshot.context_tokens,
             wait: snapshot.prompt_seconds + snapshot.step_seconds,
             crowding: snapshot.crowding,
+            shared_tokens: snapshot.shared_tokens,
             adapter_seconds: snapshot.adapter_seconds,
             links,
             copies: snapshot.copies,
@@ -297,6 +306,13 @@ impl Fleet {
         self.requests.insert(ticket, routed);
         ticket
     }
+}
+
+/// The usable candidates, without those that compute prompts for others, unless there are no others.
+pub(super) fn answering<'c, 'a>(candidates: &'c [Candidate<'a>]) -> impl Iterator<Item = &'c Candidate<'a>> {
+    let usable = candidates.iter().filter(|candidate| candidate.usable);
+    let has_others = usable.clone().any(|candidate| !candidate.prefills);
+    usable.filter(move |candidate| !(candidate.prefills && has_others))
 }
 
 fn mean_in_flight(snapshots: &[Snapshot<'_, '_>]) -> f64 {

@@ -45,6 +45,8 @@ pub(super) struct Endpoint {
     pub(super) last: Option<Ticket>,
     /// Requests of other routers there, as of the last decision.
     others: Load,
+    /// When a request was last found to wait for longer than its prompt explains.
+    pub(super) late: Option<Instant>,
     /// The endpoint was removed, and is only kept for the requests that it still has.
     pub(super) removed: bool,
 }
@@ -77,6 +79,7 @@ impl Endpoint {
             adapter: None,
             last: None,
             others: Load::default(),
+            late: None,
             removed: false,
         }
     }
@@ -94,6 +97,7 @@ impl Endpoint {
         // Until its answers have shown its speed, the predictions are too uncertain.
         let is_known = self.pace.is_known() && !self.running.is_idle();
         let late = self.waiting.late(now, tolerated).filter(|_| is_known);
+        self.late = late.map(|_| now).or(self.late);
         self.room.watch(now, self.held_by_running(), late.map(|prompt| self.scale.of(prompt.own_tokens.into())));
     }
 
@@ -140,12 +144,13 @@ impl Endpoint {
     /// How crowded it would be with a request whose prompt needs memory for `own_tokens`. `length`: of an answer.
     pub(super) fn crowding(&self, own_tokens: u32, length: f64, all: &Seen) -> Crowding {
         let Held { requests, tokens } = self.held();
-        let held = Held { requests: requests + 1.0, tokens: tokens + self.scale.of(own_tokens.into()) };
+        let added_tokens = self.scale.of(own_tokens.into());
+        let held = Held { requests: requests + 1.0, tokens: tokens + added_tokens };
         let prompt_tokens = self.scale.of(match self.in_flight {
             0 => own_tokens.into(),
             count => self.prefixes.own_tokens() as f64 / f64::from(count),
         });
-        self.room.crowding(Demand { held, running: self.running.requests(), prompt_tokens, length }, all)
+        self.room.crowding(Demand { held, added_tokens, running: self.running.requests(), prompt_tokens, length }, all)
     }
 
     /// Books a request that is routed here. `reported`: as in [`Candidate`](crate::Candidate). Returns whether its prefill

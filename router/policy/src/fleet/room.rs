@@ -45,7 +45,9 @@ pub(super) struct Held {
 pub(super) struct Demand {
     /// All requests there, with the new one.
     pub(super) held: Held,
-    /// Those of them that run.
+    /// Tokens of these that the new one adds.
+    pub(super) added_tokens: f64,
+    /// Requests that run.
     pub(super) running: f64,
     /// Mean tokens of a prompt there that are freed when its answer ends.
     pub(super) prompt_tokens: f64,
@@ -127,7 +129,8 @@ impl Room {
     }
 
     /// How crowded the endpoint would be. Not at all, if none of its limits is known. `all`: see [`Seen::at_any`].
-    pub(super) fn crowding(&self, Demand { held, running, prompt_tokens, length }: Demand, all: &Seen) -> Crowding {
+    pub(super) fn crowding(&self, demand: Demand, all: &Seen) -> Crowding {
+        let Demand { held, added_tokens, running, prompt_tokens, length } = demand;
         let limits = self.limits(all);
         let running = running.max(1.0);
         let others = (held.requests - 1.0).max(running);
@@ -138,7 +141,8 @@ impl Room {
         let fill = (held.tokens + (others - running) * length) / limits.tokens;
         // In a long queue, the answers ahead of it grow to their whole length before it has its turn.
         let answers = (ends / running.max(others - ends)).max(fill - 1.0);
-        Crowding { fill, answers, unseen_answers: 0.0, may_block: for_a_place > 0.0 || fill > 0.95 }
+        let added = added_tokens / limits.tokens;
+        Crowding { fill, added, answers, unseen_answers: 0.0, may_block: for_a_place > 0.0 || fill > 0.95 }
     }
 
     /// The places and the memory that the endpoint is taken to have.
@@ -176,7 +180,10 @@ mod tests {
         let all = Seen::at_any(others.iter().chain([room]).map(|room| &room.seen));
         let others = held(running + waiting);
         let held = Held { requests: others.requests + 1.0, tokens: others.tokens + tokens };
-        running * room.crowding(Demand { held, running, prompt_tokens: 100.0, length: 0.0 }, &all).answers
+        running
+            * room
+                .crowding(Demand { held, added_tokens: tokens, running, prompt_tokens: 100.0, length: 0.0 }, &all)
+                .answers
     }
 
     /// An endpoint that was seen to run so much. `is_full`: while a request waited.
@@ -245,7 +252,7 @@ mod tests {
         let mut room = Room::default();
         room.set_memory(20_000);
         let held = Held { requests: 221.0, tokens: 20_000.0 };
-        let demand = Demand { held, running: 20.0, prompt_tokens: 0.0, length: 1_000.0 };
+        let demand = Demand { held, added_tokens: 0.0, running: 20.0, prompt_tokens: 0.0, length: 1_000.0 };
         assert_eq!(room.crowding(demand, &Seen::default()).answers, 10.0, "200 wait");
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use weft_policy::{Ask, Beginning, Candidate, Fleet, Pauses, Policy, Priors, Source, Ticket, turn};
+use weft_policy::{Candidate, Fleet, Hold, Pauses, Policy, Priors, Source, Ticket, turn};
 use weft_types::{EndpointId, NodeId};
 
 use super::sent::Sent;
@@ -108,25 +108,20 @@ impl Weft {
         }
     }
 
-    fn others(&mut self, from: usize) -> impl Iterator<Item = &mut Fleet> {
-        self.fleets.iter_mut().enumerate().filter(move |(to, _)| *to != from).map(|(_, fleet)| fleet)
-    }
-}
-
-impl Rule for Weft {
-    fn route(&mut self, view: &View<'_>, dice: u64) -> Choice {
-        self.exchange(view.now_s);
-        let tokens = |blocks: usize| blocks as u32 * view.block_tokens;
+    /// Leading tokens of the prompt that each node can send.
+    fn nodes(&self, view: &View<'_>) -> Vec<(NodeId, u32)> {
         let fabric = view.setup.peer_bytes_per_s > 0.0 || view.setup.host.is_some();
         let lent = view.engines.chunks(view.setup.node_replicas).map(|engines| {
             // Without host memory, each engine lends what its device has.
             engines.iter().map(|engine| engine.lent_blocks).max().unwrap_or(0)
         });
         let held = self.nodes.iter().zip(lent).filter(|(_, lent)| fabric && *lent > 0);
-        let nodes: Vec<_> = held.map(|(node, lent)| (node.clone(), tokens(lent))).collect();
+        held.map(|(node, lent)| (node.clone(), view.tokens(lent))).collect()
+    }
+
+    fn candidates<'n>(&self, view: &View<'_>, nodes: &'n [(NodeId, u32)], dice: u64) -> Vec<Candidate<'n>> {
         let sent = self.sent.as_ref().map(|sent| sent.leading_tokens(view, (dice >> 32) as u32));
-        let candidates: Vec<_> = self
-            .endpoints
+        self.endpoints
             .iter()
             .zip(view.engines)
             .enumerate()
@@ -137,7 +132,7 @@ impl Rule for Weft {
                 usable: true,
                 avoided: Duration::ZERO,
                 prefills: false,
-                device_tokens: sent.as_ref().map_or_else(|| tokens(engine.device_blocks), |sent| sent[replica]),
+                device_tokens: sent.as_ref().map_or_else(|| view.tokens(engine.device_blocks), |sent| sent[replica]),
                 reported: sent.is_none(),
                 memory_tokens: if view.setup.tells_memory {
                     u64::from(view.block_tokens) * engine.capacity_blocks as u64
@@ -145,12 +140,22 @@ impl Rule for Weft {
                     0
                 },
                 tier_tokens: view.setup.tier_tokens(),
-                nodes: &nodes,
+                nodes,
             })
-            .collect();
-        let chunks = view.request.blocks.iter().copied().map(u64::from).collect();
-        let beginning = Beginning::new(0, view.block_tokens, chunks);
-        let ask = Ask { tokens: view.request.input_tokens, beginning, streamed: view.streamed, adapter: None };
+            .collect()
+    }
+
+    fn others(&mut self, from: usize) -> impl Iterator<Item = &mut Fleet> {
+        self.fleets.iter_mut().enumerate().filter(move |(to, _)| *to != from).map(|(_, fleet)| fleet)
+    }
+}
+
+impl Rule for Weft {
+    fn route(&mut self, view: &View<'_>, dice: u64) -> Choice {
+        self.exchange(view.now_s);
+        let nodes = self.nodes(view);
+        let candidates = self.candidates(view, &nodes, dice);
+        let ask = view.ask();
         let now = self.at(view.now_s);
         self.pauses.goes_on(now, view.request.blocks.iter().copied().map(u64::from));
         let decided = self.fleets[view.router].decide(now, &ask, &candidates, dice);
@@ -166,6 +171,18 @@ impl Rule for Weft {
         let peer = from.map_or(Peer::Never, |node| Peer::From(node * view.setup.node_replicas));
         let turn = turn(Duration::from_secs_f64(view.now_s), picked.terms.prefill_seconds);
         Choice { replica, peer, turn }
+    }
+
+    fn may_hold(&self, now_s: f64, router: usize) -> bool {
+        self.fleets[router].may_hold(self.at(now_s))
+    }
+
+    fn holds(&mut self, view: &View<'_>, held_s: f64, is_first: bool) -> Option<Hold> {
+        self.exchange(view.now_s);
+        let nodes = self.nodes(view);
+        let candidates = self.candidates(view, &nodes, u64::MAX);
+        let now = self.at(view.now_s);
+        self.fleets[view.router].holds(now, &view.ask(), &candidates, Duration::from_secs_f64(held_s), is_first)
     }
 
     fn first_token(&mut self, now_s: f64, number: usize) {
