@@ -170,6 +170,11 @@ impl Models {
         self.aliases.get(name).or_else(|| self.by_name.get(name))
     }
 
+    /// The model with this name, even if an alias has the same one.
+    pub fn get_served(&self, name: &str) -> Option<&Arc<Model>> {
+        self.by_name.get(name)
+    }
+
     /// The only model, if there is just one. Names that the same engines serve count as one model, and adapters do not
     /// count.
     pub fn only(&self) -> Option<&Arc<Model>> {

@@ -11,7 +11,7 @@
 //! old one, and the previous old one is dropped, with all chunks that were not sent again since.
 //!
 //! An endpoint that was sent a chunk was sent all chunks before it. So a binary search finds how much of a prompt an
-//! endpoint was sent, and if a chat goes on at the same endpoint, only its new chunks are written. Both save accesses
+//! endpoint was sent, and only the chunks that are new to it are written. Both save accesses
 //! to memory that is in no processor cache.
 
 mod chunks;
@@ -57,14 +57,13 @@ impl History {
         Self(Mutex::new(generations))
     }
 
-    /// Leading tokens of a prompt that each endpoint was sent, in the order of `endpoints`.
-    pub fn leading_tokens(&self, space: u64, prompt: &Fingerprints, endpoints: &[Number]) -> Vec<u32> {
+    /// Leading tokens of a prompt that an endpoint was sent, for any endpoint.
+    pub fn leading_tokens(&self, space: u64, prompt: &Fingerprints) -> impl Fn(Number) -> u32 + use<> {
         let (held, everywhere) = self.0.lock().held(space, prompt.chunks());
-        let tokens = |endpoint: &Number| {
-            let found = held.iter().find(|(holder, _)| holder == endpoint);
+        move |endpoint| {
+            let found = held.iter().find(|(holder, _)| *holder == endpoint);
             Fingerprints::tokens_of(found.map_or(everywhere, |(_, chunks)| *chunks))
-        };
-        endpoints.iter().map(tokens).collect()
+        }
     }
 
     /// Records that an endpoint is sent a prompt. Returns how many leading chunks of it the endpoint was sent before.
@@ -85,16 +84,14 @@ impl History {
         self.0.lock().notes.after(number)
     }
 
-    /// Makes an endpoint the latest holder of all chunks of a prompt. Returns how many leading ones it was a holder of
-    /// before.
+    /// Makes an endpoint a holder of all chunks of a prompt. Returns how many leading ones it was a holder of before.
     fn put(&self, space: u64, prompt: &Fingerprints, endpoint: Number) -> usize {
         let chunks = prompt.chunks();
         let chunks = &chunks[..chunks.len().min(Self::GENERATION_CHUNKS)];
         let mut generations = self.with_room(chunks.len());
         let [young, known] = generations.leading(space, chunks);
-        let last = young.checked_sub(1).and_then(|last| generations.young.get(chunks[last] ^ space));
-        // The last prompt with these leading chunks went to the same endpoint: they are up to date.
-        let settled = if last.is_some_and(|holders| holders[0] == endpoint) { young } else { 0 };
+        let is_held = |chunk: &u64| generations.young.get(chunk ^ space).is_some_and(|all| all.contains(&endpoint));
+        let settled = chunks[..young].partition_point(is_held);
         let mut before = settled;
         let mut count = settled;
         for together in chunks[settled..].chunks(Self::CHUNKS_AT_ONCE) {
@@ -278,11 +275,11 @@ mod tests {
         let history = History::default();
         assert_eq!(history.sent(0, &prompt(0, 4), 1), 0);
         history.sent(0, &prompt(0, 2), 2);
-        assert_eq!(history.leading_tokens(0, &prompt(0, 6), &ALL), [256, 128, 0, 0]);
-        assert_eq!(history.leading_tokens(1, &prompt(0, 6), &ALL), [0; 4], "chunks of another tenant");
-        assert_eq!(history.leading_tokens(0, &prompt(9, 6), &ALL), [0; 4]);
+        assert_eq!(ALL.map(history.leading_tokens(0, &prompt(0, 6))), [256, 128, 0, 0]);
+        assert_eq!(ALL.map(history.leading_tokens(1, &prompt(0, 6))), [0; 4], "chunks of another tenant");
+        assert_eq!(ALL.map(history.leading_tokens(0, &prompt(9, 6))), [0; 4]);
         assert_eq!(history.sent(0, &prompt(0, 6), 1), 4);
-        assert_eq!(history.leading_tokens(0, &prompt(0, 9), &ALL), [384, 128, 0, 0]);
+        assert_eq!(ALL.map(history.leading_tokens(0, &prompt(0, 9))), [384, 128, 0, 0]);
     }
 
     #[test]
@@ -291,14 +288,18 @@ mod tests {
         history.sent(0, &prompt(0, 4), 1);
         let others = || 10..10 + History::HOLDERS as Number;
         for other in others().skip(1) {
-            assert_eq!(history.leading_tokens(0, &prompt(0, 6), &ALL), [256, 0, 0, 0]);
+            assert_eq!(ALL.map(history.leading_tokens(0, &prompt(0, 6))), [256, 0, 0, 0]);
             history.sent(0, &prompt(0, 2), other);
         }
-        assert_eq!(history.leading_tokens(0, &prompt(0, 6), &ALL), [256, 128, 128, 128]);
+        assert_eq!(ALL.map(history.leading_tokens(0, &prompt(0, 6))), [256, 128, 128, 128]);
         for other in others() {
             history.sent(0, &prompt(0, 2), other);
         }
-        assert_eq!(history.leading_tokens(0, &prompt(0, 6), &ALL), [256, 128, 128, 128], "it was sent to more since");
+        assert_eq!(
+            ALL.map(history.leading_tokens(0, &prompt(0, 6))),
+            [256, 128, 128, 128],
+            "it was sent to more since"
+        );
     }
 
     #[test]
@@ -310,9 +311,9 @@ mod tests {
             let before = history.sent(0, &prompt(0, 5), endpoint);
             history.refused(0, &prompt(0, 5), endpoint, before);
         }
-        assert_eq!(history.leading_tokens(0, &prompt(0, 5), &ALL), [128, 320, 0, 0]);
+        assert_eq!(ALL.map(history.leading_tokens(0, &prompt(0, 5))), [128, 320, 0, 0]);
         assert_eq!(history.sent(0, &prompt(0, 5), 3), 0);
-        assert_eq!(history.leading_tokens(0, &prompt(0, 5), &ALL), [128, 320, 320, 0]);
+        assert_eq!(ALL.map(history.leading_tokens(0, &prompt(0, 5))), [128, 320, 320, 0]);
     }
 
     #[test]
@@ -339,7 +340,7 @@ mod tests {
         let known = |space, chunks| history.was_misread(space, &prompt(0, chunks));
         assert_eq!([3, 4, 6, 100].map(|chunks| known(7, chunks)), [false, true, true, true]);
         assert!(!known(8, 6), "another tenant's prompt");
-        assert_eq!(history.leading_tokens(7, &prompt(0, 6), &ALL), [0; 4], "the mark is no chunk of a prompt");
+        assert_eq!(ALL.map(history.leading_tokens(7, &prompt(0, 6))), [0; 4], "the mark is no chunk of a prompt");
     }
 
     #[test]
@@ -381,8 +382,8 @@ mod tests {
         let generations = history.0.lock();
         assert!(generations.young.len().max(generations.old.len()) <= History::GENERATION_CHUNKS);
         drop(generations);
-        assert_eq!(history.leading_tokens(0, &kept, &[1]), [192]);
-        assert_eq!(history.leading_tokens(0, &lost, &[1]), [0]);
+        assert_eq!([1].map(history.leading_tokens(0, &kept)), [192]);
+        assert_eq!([1].map(history.leading_tokens(0, &lost)), [0]);
     }
 
     #[test]
@@ -394,6 +395,6 @@ mod tests {
         history.sent(0, &prompt(0, 10), 1);
         history.sent(0, &prompt(0, 12), 1);
         others(History::GENERATION_CHUNKS);
-        assert_eq!(history.leading_tokens(0, &prompt(0, 6), &ALL), [384, 0, 0, 0]);
+        assert_eq!(ALL.map(history.leading_tokens(0, &prompt(0, 6))), [384, 0, 0, 0]);
     }
 }

@@ -467,6 +467,12 @@ mod tests {
     }
 
     #[test]
+    fn the_default_priority_counts_as_none() {
+        let has = |priority| Scan::parse(format!("{{\"priority\": {priority} }}").as_bytes()).unwrap().has_priority;
+        assert_eq!(["0", "null", "-1", "5"].map(has), [false, false, true, true]);
+    }
+
+    #[test]
     fn several_answers_are_asked_for_as_openai_or_as_sglang_has_it() {
         for (body, several) in [
             (r#"{"n": 2}"#, true),

@@ -8,6 +8,7 @@ use serde_json::json;
 use tokio::select;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
+use weft_router::Config;
 
 use crate::cluster::{COMPLETIONS, Cluster, endpoint, soon, sum, until};
 use crate::engine::{Asked, Engine, Streaming};
@@ -18,6 +19,8 @@ const TOKEN: &str = "data: {\"choices\":[{\"text\":\"a\"}]}\n\n";
 const STEP: Duration = Duration::from_millis(20);
 /// Requests that an engine runs at least, when it takes in no more.
 const PLACES: usize = 4;
+/// Requests after which no more are sent, if none is held.
+const REQUESTS_MAX: usize = 50;
 
 /// Two full engines, and a request that the router holds.
 struct Full {
@@ -36,8 +39,14 @@ fn prompt(first: u32, priority: i32) -> String {
 
 impl Full {
     async fn start() -> Self {
+        let full = Self::with(|_| {}).await;
+        assert!(full.clients.len() < REQUESTS_MAX, "all requests go to the engines");
+        full
+    }
+
+    async fn with(change: impl FnOnce(&mut Config)) -> Self {
         let engines = [Engine::start().await, Engine::start().await];
-        let cluster = Cluster::of_roster(&engines.each_ref(), |_| {}).await;
+        let cluster = Cluster::of_roster(&engines.each_ref(), change).await;
         let mut full = Self { cluster, engines, running: [vec![], vec![]], queued: [vec![], vec![]], clients: vec![] };
         while full.running.iter().any(|running| running.len() < PLACES) {
             let (engine, asked) = full.send().await.unwrap();
@@ -46,9 +55,10 @@ impl Full {
             full.running[engine].push(answer);
         }
         full.steps(18).await;
-        while let Some((engine, asked)) = full.send().await {
+        while full.clients.len() < REQUESTS_MAX
+            && let Some((engine, asked)) = full.send().await
+        {
             full.queued[engine].push(asked);
-            assert!(full.clients.len() < 50, "all requests go to the engines");
             full.steps(3).await;
         }
         full
@@ -146,4 +156,22 @@ async fn a_request_with_a_priority_for_the_engines_is_not_held() {
     let [one, other] = &mut full.engines;
     let asked = select! { asked = one.asked() => asked, asked = other.asked() => asked };
     assert!(String::from_utf8_lossy(&asked.body).contains("\"priority\":-1"));
+}
+
+#[tokio::test]
+async fn a_request_keeps_its_engines_if_an_alias_has_the_name_of_its_model() {
+    let mut full = Full::with(|config| {
+        config.models.clear();
+        config.aliases = [("sim-8b".to_owned(), [("sim-8b".to_owned(), 1)].into())].into();
+    })
+    .await;
+    let mut new = Engine::start().await;
+    full.cluster.directory.put("e2", "n2", &new.url());
+    assert_eq!(full.answered(new.asked().await).await, "e2");
+}
+
+#[tokio::test]
+async fn the_operator_may_have_all_requests_wait_at_the_engines() {
+    let full = Full::with(|config| config.admission.hold = false).await;
+    assert_eq!(full.clients.len(), REQUESTS_MAX);
 }

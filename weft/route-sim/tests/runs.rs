@@ -194,3 +194,29 @@ fn counts_of_cached_tokens_do_not_make_prompts_move_where_some_are_evicted() {
     let late = late_beside("gie", &setup, &traffic.workload(&setup, 1.0, 600.0, 1));
     assert!(late < 1.0, "{late}");
 }
+
+/// The engines can serve this load only if a document is not computed again for most questions about it.
+#[test]
+fn in_overload_questions_about_a_document_are_answered_together() {
+    let setup = fleet("3 L4, router alone");
+    let late = late_beside("gie", &setup, &traffic("documents").workload(&setup, 0.7, 600.0, 1));
+    assert!(late < 0.5, "{late}");
+}
+
+/// Nobody knows where a long answer will end next.
+#[test]
+fn in_overload_no_request_waits_at_one_engine_while_another_has_room() {
+    let setup = fleet("3 L4");
+    let workloads = (0..4).map(|seed| traffic("long answers").workload(&setup, 1.3, 600.0, seed));
+    let late = workloads.map(|workload| late_beside("least-requests", &setup, &workload)).sum::<f64>() / 4.0;
+    assert!(late < 0.9, "{late}");
+}
+
+/// Each system prompt takes a twentieth of an engine's memory.
+#[test]
+fn applications_keep_to_their_engines_where_memory_is_short() {
+    let setup = fleet("4 L4, one leaves");
+    let workloads = (0..4).map(|seed| traffic("three applications").workload(&setup, 0.7, 200.0, seed));
+    let late = workloads.map(|workload| late_beside("llmd", &setup, &workload)).sum::<f64>() / 4.0;
+    assert!(late < 1.1, "{late}");
+}

@@ -7,6 +7,7 @@ mod answers;
 mod by_its_turn;
 mod decisions;
 mod hand_over;
+mod hold;
 mod in_one_piece;
 mod memory;
 mod two_routers;

@@ -10,7 +10,7 @@ use weft_engines::endpoint::Number;
 
 use super::History;
 
-/// The endpoints that were last sent a chunk, the latest first; zero stands for none.
+/// The endpoints that were sent a chunk, the newest to it first; zero stands for none.
 pub(super) type Holders = [Number; History::HOLDERS];
 
 #[derive(Debug)]

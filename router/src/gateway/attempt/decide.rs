@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use smallvec::SmallVec;
 use tracing::debug;
 use weft_engines::endpoint::{Endpoint, Number, PrefillRole};
 use weft_engines::models::Served;
@@ -118,13 +119,13 @@ impl Gateway {
         except: impl Fn(&Endpoint) -> bool,
     ) -> (Vec<Candidate<'r>>, Vec<&'r EndpointId>) {
         let Routing { model, prompt, .. } = routing;
-        let mut held: Vec<_> = model.served.iter().map(|served| prompt.on_device(served)).collect();
+        let mut held: SmallVec<[_; 8]> = model.served.iter().map(|served| prompt.on_device(served)).collect();
         let mut guessed = Vec::new();
         if held.contains(&None) {
-            let endpoints: Vec<_> = model.served.iter().map(|served| served.endpoint.number()).collect();
-            let sent = self.history.leading_tokens(routing.space(), &prompt.fingerprints, &endpoints);
-            for ((held, sent), served) in held.iter_mut().zip(sent).zip(&model.served) {
+            let sent = self.history.leading_tokens(routing.space(), &prompt.fingerprints);
+            for (held, served) in held.iter_mut().zip(&model.served) {
                 if held.is_none() {
+                    let sent = sent(served.endpoint.number());
                     // Of a misread prompt, the index may still have the beginning.
                     *held = Some(served.endpoint.keeps(sent).max(prompt.listed_on_device(served)));
                     guessed.extend((sent > 0).then_some(&served.endpoint.id));
@@ -221,7 +222,7 @@ impl Routing {
             without_node.extend(served.has_lost_node().then_some(number));
             number
         });
-        let there = there.collect();
+        let there = there.collect::<SmallVec<[_; 8]>>().as_slice().into();
         Record {
             request: self.id,
             clients_id: self.clients_id.clone(),

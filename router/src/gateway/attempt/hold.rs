@@ -88,7 +88,7 @@ impl Gateway {
     /// were if the prompt would have to be hashed anew, or if not all of the new ones keep tenants apart.
     fn renew(&self, routing: &mut Routing) {
         let models = self.models.load();
-        let model = models.get(&routing.model.name).filter(|model| {
+        let model = models.get_served(&routing.model.name).filter(|model| {
             let all_isolate = isolating(model, routing.isolated, false).is_ok_and(|some| Arc::ptr_eq(&some, model));
             all_isolate && model.keys == routing.model.keys
         });

@@ -30,8 +30,8 @@ impl Sent {
     /// Leading tokens of the prompt that each replica is taken to have. `dice`: any random number.
     pub(super) fn leading_tokens(&self, view: &View<'_>, dice: u32) -> Vec<u32> {
         let prompt = fingerprints(view.request, view.block_tokens);
-        let sent = self.histories[view.router].leading_tokens(0, &prompt, &self.numbers);
-        sent.into_iter().zip(&self.kept[view.router]).map(|(sent, kept)| kept.of(sent, || dice)).collect()
+        let sent = self.histories[view.router].leading_tokens(0, &prompt);
+        self.numbers.iter().zip(&self.kept[view.router]).map(|(number, kept)| kept.of(sent(*number), || dice)).collect()
     }
 
     /// The prompt is sent to this replica. Returns how many leading tokens of it the replica was sent before.
