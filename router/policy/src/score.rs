@@ -260,6 +260,19 @@ mod tests {
     }
 
     #[test]
+    fn a_cached_prefix_costs_the_memory_that_it_takes_if_it_is_in_use_only_elsewhere() {
+        let full = |fill, shared_tokens| {
+            let cached = standing(Overlap { device_tokens: 3_000, ..Overlap::default() }, 0.0);
+            let crowding = Crowding { fill, added: 0.1, ..Crowding::default() };
+            let standing = Standing { step: Step { empty: 0.05, each: 0.0 }, crowding, shared_tokens, ..cached };
+            score(&Outlook { prefix_tokens: 3_000, ..OUTLOOK }, &standing, &priors()).full_seconds
+        };
+        let twice = |fill| (full(fill, 0) - full(fill, 3_000)).round();
+        assert_eq!(twice(1.1), 16.0 * 28.0 * 0.075 * 5.0, "7.5 % of the memory for 5 s");
+        assert_eq!(twice(0.1), 0.0, "nothing else runs there");
+    }
+
+    #[test]
     fn a_wait_for_room_costs_more_than_one_for_prompts() {
         let idle = Standing { step: Step { empty: 0.05, each: 0.0 }, ..standing(Overlap::default(), 0.0) };
         let for_prompts = terms(&Standing { wait: 2.5, ..idle });

@@ -46,7 +46,12 @@ impl Full {
 
     async fn with(change: impl FnOnce(&mut Config)) -> Self {
         let engines = [Engine::start().await, Engine::start().await];
-        let cluster = Cluster::of_roster(&engines.each_ref(), change).await;
+        let cluster = Cluster::of_roster(&engines.each_ref(), |config| {
+            // No request goes on only because its time is over.
+            config.limits.first_byte_within = Duration::from_secs(3600);
+            change(config);
+        })
+        .await;
         let mut full = Self { cluster, engines, running: [vec![], vec![]], queued: [vec![], vec![]], clients: vec![] };
         while full.running.iter().any(|running| running.len() < PLACES) {
             let (engine, asked) = full.send().await.unwrap();
@@ -156,6 +161,7 @@ async fn a_request_with_a_priority_for_the_engines_is_not_held() {
     let [one, other] = &mut full.engines;
     let asked = select! { asked = one.asked() => asked, asked = other.asked() => asked };
     assert!(String::from_utf8_lossy(&asked.body).contains("\"priority\":-1"));
+    assert_eq!(sum(&full.cluster.admin("/metrics").await, WAITING), Some(1.0), "it has passed the one that is held");
 }
 
 #[tokio::test]

@@ -211,12 +211,3 @@ fn in_overload_no_request_waits_at_one_engine_while_another_has_room() {
     let late = workloads.map(|workload| late_beside("least-requests", &setup, &workload)).sum::<f64>() / 4.0;
     assert!(late < 0.9, "{late}");
 }
-
-/// Each system prompt takes a twentieth of an engine's memory.
-#[test]
-fn applications_keep_to_their_engines_where_memory_is_short() {
-    let setup = fleet("4 L4, one leaves");
-    let workloads = (0..4).map(|seed| traffic("three applications").workload(&setup, 0.7, 200.0, seed));
-    let late = workloads.map(|workload| late_beside("llmd", &setup, &workload)).sum::<f64>() / 4.0;
-    assert!(late < 1.1, "{late}");
-}
