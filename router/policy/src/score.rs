@@ -129,8 +129,8 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let added_tokens = tokens.saturating_sub(standing.shared_tokens).max(1);
     let twice =
         crowding.added * f64::from(prefix_tokens.saturating_sub(standing.shared_tokens)) / f64::from(added_tokens);
-    let is_short = (crowding.fill - crowding.added).min(1.0).powi(4);
-    let twice_seconds = BEHIND * FIRST_TOKEN * first_weight * is_short * twice * answer_seconds;
+    let shortage = (crowding.fill - crowding.added).min(1.0).powi(4);
+    let twice_seconds = BEHIND * FIRST_TOKEN * first_weight * shortage * twice * answer_seconds;
     let full_seconds =
         behind_seconds + (first_weight + BEHIND * haste) * unseen_seconds + evicts_seconds + twice_seconds;
     // Where memory is short, the prefix may be gone before its followers come.
