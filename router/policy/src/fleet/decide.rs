@@ -115,11 +115,10 @@ impl Fleet {
         // Endpoints with the same model key share one slice of nodes. Its address stands for the key, so that each
         // slice is searched once and not for every endpoint.
         let mut holders: BTreeMap<_, Holders<'_>> = BTreeMap::new();
-        let none = Holders::new(&[], |_| 0.0);
         let consider = |snapshot: &Snapshot<'c, 'a>| {
             let nodes = snapshot.candidate.nodes;
             let search = || Holders::new(nodes, |node| self.links.sends_in(now, node));
-            let holders = if nodes.is_empty() { &none } else { holders.entry(nodes.as_ptr()).or_insert_with(search) };
+            let holders = holders.entry(nodes.as_ptr()).or_insert_with(search);
             let waiting = snapshot.burst.max(waiting_per_second * snapshot.prompt_seconds);
             self.consider(now, &outlook, snapshot, holders, waiting)
         };

@@ -180,10 +180,8 @@ mod tests {
         let all = Seen::at_any(others.iter().chain([room]).map(|room| &room.seen));
         let others = held(running + waiting);
         let held = Held { requests: others.requests + 1.0, tokens: others.tokens + tokens };
-        running
-            * room
-                .crowding(Demand { held, added_tokens: tokens, running, prompt_tokens: 100.0, length: 0.0 }, &all)
-                .answers
+        let demand = Demand { held, added_tokens: tokens, running, prompt_tokens: 100.0, length: 0.0 };
+        running * room.crowding(demand, &all).answers
     }
 
     /// An endpoint that was seen to run so much. `is_full`: while a request waited.
