@@ -163,9 +163,10 @@ impl Accepting {
             }
             let (mut head, body) = request.into_parts();
             // Boxed: as a part of the connection, it would take its full size for as long as an answer is streamed.
-            Box::pin(
-                async move { Ok::<_, Infallible>(gateway.serve(&mut head, body).await.map(|body| lending.lend(body))) },
-            )
+            // Allocated first, so that it is built in place: copying it would write kilobytes that are not in use yet.
+            Box::into_pin(Box::write(Box::new_uninit(), async move {
+                Ok::<_, Infallible>(gateway.serve(&mut head, body).await.map(|body| lending.lend(body)))
+            }))
         });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())

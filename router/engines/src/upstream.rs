@@ -22,6 +22,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use serde_json::{Deserializer, Value};
+use smallvec::SmallVec;
 use tokio::time::timeout;
 use weft_service::run::chain;
 
@@ -462,7 +463,7 @@ fn strip(headers: &mut HeaderMap, ours: impl Fn(&HeaderName) -> bool) {
         .collect();
     // Most messages have few headers: it is cheaper to check each of them than to look up each of these names.
     let goes = |&name: &&HeaderName| HOP.contains(name) || ours(name) || named.contains(name);
-    let found: Vec<HeaderName> = headers.keys().filter(goes).cloned().collect();
+    let found: SmallVec<[HeaderName; 4]> = headers.keys().filter(goes).cloned().collect();
     for name in found {
         headers.remove(name);
     }

@@ -46,7 +46,8 @@ impl<T> ByName<T> {
 
     /// Index of a name, or `Err` with the index where it would be inserted.
     fn find(&self, name: &EndpointId) -> Result<usize, usize> {
-        let next = self.next.get().min(self.entries.len());
+        // After the last one, the next decision begins with the first.
+        let next = Some(self.next.get()).filter(|next| *next < self.entries.len()).unwrap_or(0);
         let (before, behind) = self.entries.split_at(next);
         let found = if behind.first().is_some_and(|(there, _)| there == name) {
             Ok(next)

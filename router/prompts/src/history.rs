@@ -4,26 +4,27 @@
 //!
 //! An endpoint that was sent a prompt is assumed to hold it, chunk by chunk, until the chunks are forgotten here. That
 //! is a guess, since engines evict blocks without reporting it. Whether they keep any is learnt from their answers
-//! (`endpoint/kept.rs`). The history needs no tokenizer, and no messages except to other routers. Each tenant has its
-//! own chunks.
+//! (`endpoint/kept.rs`), and the policy works out which are left. The history needs no tokenizer, and no messages except to
+//! other routers. Each tenant has its own chunks.
 //!
-//! Two generations limit its size. A chunk goes into the young one when it is sent. When that is full, it becomes the
-//! old one, and the previous old one is dropped, with all chunks that were not sent again since.
+//! Chunks are stored in [runs](run), of which two generations limit the number. A run goes into the young one when it is
+//! sent. When that is full, it becomes the old one, and the previous old one is dropped, with all that was not sent again
+//! since.
 //!
-//! An endpoint that was sent a chunk was sent all chunks before it. So a binary search finds how much of a prompt an
-//! endpoint was sent, and only the chunks that are new to it are written. Both save accesses
-//! to memory that is in no processor cache.
+//! An endpoint that was sent a chunk was sent all chunks before it. So a binary search over every eighth chunk finds how much
+//! of a prompt an endpoint was sent, and only the runs that are new to it are written. Both save accesses to memory that is
+//! in no processor cache.
 
-mod chunks;
+mod generations;
 mod notes;
+mod run;
+mod runs;
 
-use std::mem::swap;
-
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use weft_engines::endpoint::Number;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::chunks::{Chunks, Holders};
+use self::generations::Generations;
 pub use self::notes::Note;
 use self::notes::Notes;
 use crate::caller::Caller;
@@ -31,99 +32,60 @@ use crate::fingerprints::Fingerprints;
 
 /// Chunks of prompts, and the endpoints that were sent them.
 #[derive(Debug, Default)]
-pub struct History(Mutex<Generations>);
-
-#[derive(Debug, Default)]
-struct Generations {
-    young: Chunks,
-    old: Chunks,
-    /// What was sent last, for other routers.
-    notes: Notes,
+pub struct History {
+    generations: Mutex<Generations>,
+    /// What was sent last, for other routers. `None`: there are none that ask.
+    notes: Option<Mutex<Notes>>,
 }
 
 impl History {
-    /// Endpoints that are remembered for one chunk. A chunk that was sent to that many is common to most prompts, and
-    /// counts as held everywhere: at worst, some endpoint computes it once.
-    const HOLDERS: usize = 12;
-    /// Maximum number of chunks in a generation: with both, some 32 million tokens in at most 34 MB.
-    const GENERATION_CHUNKS: usize = if cfg!(test) { 1 << 10 } else { 1 << 18 };
-    /// Chunks that are prefetched together.
-    const CHUNKS_AT_ONCE: usize = 64;
+    /// Maximum number of runs in a generation. Both take at most 34 MB, for 130 million tokens of long prompts, or for
+    /// 260,000 short ones.
+    const GENERATION_RUNS: usize = if cfg!(test) { 1 << 10 } else { 1 << 17 };
 
     /// An empty history. `is_shared`: other routers ask what was sent.
     pub fn new(is_shared: bool) -> Self {
-        let mut generations = Generations::default();
-        generations.notes.are_kept = is_shared;
-        Self(Mutex::new(generations))
+        Self { generations: Mutex::default(), notes: is_shared.then(Mutex::default) }
     }
 
     /// Leading tokens of a prompt that an endpoint was sent, for any endpoint.
     pub fn leading_tokens(&self, space: u64, prompt: &Fingerprints) -> impl Fn(Number) -> u32 + use<> {
-        let (held, everywhere) = self.0.lock().held(space, prompt.chunks());
+        let (held, everywhere) = self.generations.lock().held(space, prompt.chunks());
         move |endpoint| {
             let found = held.iter().find(|(holder, _)| *holder == endpoint);
-            Fingerprints::tokens_of(found.map_or(everywhere, |(_, chunks)| *chunks))
+            Fingerprints::tokens_of(found.map_or(0, |(_, chunks)| *chunks).max(everywhere))
         }
     }
 
     /// Records that an endpoint is sent a prompt. Returns how many leading chunks of it the endpoint was sent before.
     pub fn sent(&self, space: u64, prompt: &Fingerprints, endpoint: Number) -> usize {
-        self.0.lock().notes.add(space, prompt.clone(), endpoint, false);
-        self.put(space, prompt, endpoint)
+        if let Some(notes) = &self.notes {
+            notes.lock().add(space, prompt.clone(), endpoint, false);
+        }
+        self.generations.lock().add(space, prompt.chunks(), endpoint)
     }
 
     /// Records that another router sent an endpoint a prompt, whose chunks are as [`Note::chunks`] returns them.
     pub fn record_remote(&self, prompt: &Fingerprints, endpoint: Number) {
-        self.0.lock().notes.add(0, prompt.clone(), endpoint, true);
-        self.put(0, prompt, endpoint);
+        if let Some(notes) = &self.notes {
+            notes.lock().add(0, prompt.clone(), endpoint, true);
+        }
+        self.generations.lock().add(0, prompt.chunks(), endpoint);
     }
 
     /// Notes after the one with this number, for other routers. After 0, these are all notes, also those from other
     /// routers.
     pub fn notes_after(&self, number: u64) -> Vec<Note> {
-        self.0.lock().notes.after(number)
-    }
-
-    /// Makes an endpoint a holder of all chunks of a prompt. Returns how many leading ones it was a holder of before.
-    fn put(&self, space: u64, prompt: &Fingerprints, endpoint: Number) -> usize {
-        let chunks = prompt.chunks();
-        let chunks = &chunks[..chunks.len().min(Self::GENERATION_CHUNKS)];
-        let mut generations = self.with_room(chunks.len());
-        let [young, known] = generations.leading(space, chunks);
-        let is_held = |chunk: &u64| generations.young.get(chunk ^ space).is_some_and(|all| all.contains(&endpoint));
-        let settled = chunks[..young].partition_point(is_held);
-        let mut before = settled;
-        let mut count = settled;
-        for together in chunks[settled..].chunks(Self::CHUNKS_AT_ONCE) {
-            for (place, chunk) in (count..).zip(together) {
-                generations.young.prefetch(chunk ^ space);
-                if (young..known).contains(&place) {
-                    generations.old.prefetch(chunk ^ space);
-                }
-            }
-            for chunk in together {
-                count += 1;
-                if count > known {
-                    generations.put_new(chunk ^ space, endpoint);
-                } else if generations.put(chunk ^ space, endpoint) {
-                    before = count;
-                }
-            }
-        }
-        before
+        self.notes.as_ref().map_or_else(Vec::new, |notes| notes.lock().after(number))
     }
 
     /// Undoes [`History::sent`] for an endpoint that refused the prompt. It keeps the leading chunks that it was sent
     /// `before`.
     pub fn refused(&self, space: u64, prompt: &Fingerprints, endpoint: Number, before: usize) {
-        let mut generations = self.0.lock();
-        generations.notes.refused(prompt, endpoint);
-        for chunk in &prompt.chunks()[before..] {
-            let Some(holders) = generations.get_mut(chunk ^ space) else { continue };
-            for holder in holders.iter_mut().filter(|holder| **holder == endpoint) {
-                *holder = 0;
-            }
+        if let Some(notes) = &self.notes {
+            notes.lock().refused(prompt, endpoint);
         }
+        self.generations.lock().limit(space, prompt.chunks(), endpoint, before);
     }
 
     /// Records that the index cannot tell who has a prompt, mostly because an engine tokenises it differently from the
@@ -137,41 +99,26 @@ impl History {
     /// Records that the index can tell who has a prompt. A misread prompt may have marked a beginning that both share,
     /// such as a system prompt: that mark is cleared.
     pub fn not_misread(&self, space: u64, prompt: &Fingerprints) {
-        let mut generations = self.0.lock();
+        let mut generations = self.generations.lock();
         for mark in marks(prompt) {
-            if let Some(endpoints) = generations.get_mut(mark ^ !space) {
-                *endpoints = Holders::default();
-            }
+            generations.forget(mark ^ !space);
         }
     }
 
     /// Whether a [misread](Self::misread) prompt has more than half of its chunks in common with this one.
     pub fn was_misread(&self, space: u64, prompt: &Fingerprints) -> bool {
-        let generations = self.0.lock();
-        let is_set = |endpoints: &Holders| *endpoints != Holders::default();
-        marks(prompt).any(|mark| generations.get(mark ^ !space).is_some_and(is_set))
+        let generations = self.generations.lock();
+        marks(prompt).any(|mark| generations.latest(mark ^ !space).is_some())
     }
 
     /// Records that a request of a session was sent to an endpoint.
     pub fn set_session_endpoint(&self, session: u64, endpoint: Number) {
-        self.with_room(1).put(session, endpoint);
+        self.generations.lock().add(0, &[session], endpoint);
     }
 
     /// The endpoint that the last request of a session was sent to.
     pub fn session_endpoint(&self, session: u64) -> Option<Number> {
-        self.0.lock().get(session).map(|[last, ..]| *last)
-    }
-
-    /// Locks the generations, with room for all chunks of a prompt in the young one: if the beginning of a prompt were
-    /// in an older generation than its end, it would be forgotten first.
-    fn with_room(&self, chunks: usize) -> MutexGuard<'_, Generations> {
-        let mut generations = self.0.lock();
-        if generations.young.len() + chunks > Self::GENERATION_CHUNKS {
-            let Generations { young, old, .. } = &mut *generations;
-            swap(young, old);
-            young.clear();
-        }
-        generations
+        self.generations.lock().latest(session)
     }
 }
 
@@ -192,75 +139,15 @@ fn marks(prompt: &Fingerprints) -> impl Iterator<Item = u64> {
     (0..).map_while(move |power: u32| prompt.chunks().get((1_usize << power) - 1).copied())
 }
 
-impl Generations {
-    /// The endpoints that were sent these chunks, each with the number of leading chunks, the most first; then, how many
-    /// leading chunks all others count as holding.
-    fn held(&self, space: u64, chunks: &[u64]) -> (Vec<(Number, usize)>, usize) {
-        let holders = |chunk: &u64| self.get(chunk ^ space).into_iter().flatten();
-        let is_new =
-            |held: &[(Number, usize)], holder: &Number| *holder != 0 && held.iter().all(|(known, _)| known != holder);
-        let mut held = Vec::with_capacity(History::HOLDERS);
-        // Each step of a search would wait for memory. The chunks that the endpoint lacks are written next.
-        for chunk in chunks.iter().rev().take(History::CHUNKS_AT_ONCE) {
-            self.young.prefetch(chunk ^ space);
-        }
-        let [_, mut count] = self.leading(space, chunks);
-        while let Some(last) = count.checked_sub(1) {
-            for holder in holders(&chunks[last]) {
-                if is_new(&held, holder) {
-                    held.push((*holder, count));
-                }
-            }
-            if holders(&chunks[last]).all(|holder| *holder != 0) {
-                return (held, count);
-            }
-            count = chunks[..last].partition_point(|chunk| holders(chunk).any(|holder| is_new(&held, holder)));
-        }
-        (held, 0)
-    }
-
-    /// How many leading chunks are in the young generation, and how many in either.
-    fn leading(&self, space: u64, chunks: &[u64]) -> [usize; 2] {
-        let young = chunks.partition_point(|chunk| self.young.get(chunk ^ space).is_some());
-        let is_old = |chunk: &u64| self.old.get(chunk ^ space).is_some();
-        // Mostly, the rest is new, which takes one lookup to find out.
-        let rest = &chunks[young..];
-        [young, young + if rest.first().is_some_and(is_old) { rest.partition_point(is_old) } else { 0 }]
-    }
-
-    fn get(&self, key: u64) -> Option<&Holders> {
-        self.young.get(key).or_else(|| self.old.get(key))
-    }
-
-    fn get_mut(&mut self, key: u64) -> Option<&mut Holders> {
-        self.young.get_mut(key).or_else(|| self.old.get_mut(key))
-    }
-
-    /// Makes an endpoint the latest holder of a chunk. Returns whether it was a holder before.
-    fn put(&mut self, key: u64, endpoint: Number) -> bool {
-        let before = || self.old.get(key).copied().unwrap_or_default();
-        move_to_front(self.young.get_or_insert_with(key, before), endpoint)
-    }
-
-    /// The same for a chunk that is in neither generation.
-    fn put_new(&mut self, key: u64, endpoint: Number) {
-        self.young.get_or_insert_with(key, Holders::default)[0] = endpoint;
-    }
-}
-
-/// Moves an endpoint to the front, where it replaces the last one if there is no room. Returns whether it was there
-/// before.
-fn move_to_front(holders: &mut Holders, endpoint: Number) -> bool {
-    let place_of = |wanted| holders.iter().position(|holder| *holder == wanted);
-    let before = place_of(endpoint);
-    let place = before.or_else(|| place_of(0)).unwrap_or(History::HOLDERS - 1);
-    holders[..=place].rotate_right(1);
-    holders[0] = endpoint;
-    before.is_some()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::run::Run;
     use super::*;
 
     const ALL: [Number; 4] = [1, 2, 3, 4];
@@ -268,6 +155,38 @@ mod tests {
     fn prompt(first: u32, chunks: u32) -> Fingerprints {
         let tokens: Vec<u32> = (0..chunks * Fingerprints::CHUNK_TOKENS).map(|token| token + first).collect();
         Fingerprints::of_tokens(7, &tokens)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(128) })]
+
+        /// Prompts have up to 30 chunks, and differ from the others at up to three places. Some are refused.
+        #[test]
+        fn each_endpoint_holds_exactly_the_chunks_that_it_took(
+            turns in vec((1..5_u16, 0..30_u64, vec(0..30_u64, 0..3), 0..4_u8, any::<bool>()), 0..60),
+            filled in 0..History::GENERATION_RUNS as u64,
+        ) {
+            let history = History::default();
+            (0..filled).for_each(|other| history.set_session_endpoint(session(other, b"s"), 1));
+            let mut taken = BTreeSet::new();
+            for (endpoint, length, forks, fate, repeats) in turns {
+                let forks = if repeats { &forks[..0] } else { &forks[..] };
+                let chunks = (0..length).scan(0, |last, place| {
+                    *last = xxh3_64_with_seed(&[u8::from(forks.contains(&place))], *last);
+                    Some(*last)
+                });
+                let prompt = Fingerprints::from(chunks.collect::<Vec<_>>());
+                let held = |one| prompt.chunks().iter().take_while(|chunk| taken.contains(&(one, **chunk))).count();
+                let expected = ALL.map(|one| Fingerprints::tokens_of(held(one)));
+                prop_assert_eq!(ALL.map(history.leading_tokens(7, &prompt)), expected);
+                let before = history.sent(7, &prompt, endpoint);
+                prop_assert_eq!(before, held(endpoint));
+                match fate {
+                    0 => history.refused(7, &prompt, endpoint, before),
+                    _ => taken.extend(prompt.chunks().iter().map(|chunk| (endpoint, *chunk))),
+                }
+            }
+        }
     }
 
     #[test]
@@ -286,7 +205,7 @@ mod tests {
     fn a_prefix_that_most_endpoints_were_sent_is_held_everywhere() {
         let history = History::default();
         history.sent(0, &prompt(0, 4), 1);
-        let others = || 10..10 + History::HOLDERS as Number;
+        let others = || 10..10 + Run::HOLDERS as Number;
         for other in others().skip(1) {
             assert_eq!(ALL.map(history.leading_tokens(0, &prompt(0, 6))), [256, 0, 0, 0]);
             history.sent(0, &prompt(0, 2), other);
@@ -374,14 +293,11 @@ mod tests {
             history.sent(0, prompt, 1);
         }
         for round in 0..6 {
-            for number in 0..History::GENERATION_CHUNKS as u64 / 2 {
+            for number in 0..History::GENERATION_RUNS as u64 / 2 {
                 history.set_session_endpoint(xxh3_64_with_seed(&number.to_le_bytes(), round), 1);
             }
             history.sent(0, &kept, 1);
         }
-        let generations = history.0.lock();
-        assert!(generations.young.len().max(generations.old.len()) <= History::GENERATION_CHUNKS);
-        drop(generations);
         assert_eq!([1].map(history.leading_tokens(0, &kept)), [192]);
         assert_eq!([1].map(history.leading_tokens(0, &lost)), [0]);
     }
@@ -391,10 +307,10 @@ mod tests {
         let history = History::default();
         let others =
             |count: usize| (0..count).for_each(|other| history.set_session_endpoint(session(other as u64, b"s"), 1));
-        others(History::GENERATION_CHUNKS - 4);
-        history.sent(0, &prompt(0, 10), 1);
-        history.sent(0, &prompt(0, 12), 1);
-        others(History::GENERATION_CHUNKS);
+        others(History::GENERATION_RUNS - 4);
+        history.sent(0, &prompt(0, 80), 1);
+        history.sent(0, &prompt(0, 96), 1);
+        others(History::GENERATION_RUNS);
         assert_eq!(ALL.map(history.leading_tokens(0, &prompt(0, 6))), [384, 0, 0, 0]);
     }
 }

@@ -233,6 +233,7 @@ fn pick(
     let others = exchange.others();
     let sockets = endpoint.socket().into_iter().chain(others.iter().filter_map(like).take(FALLBACKS));
     let destinations = sockets.map(|socket| socket.to_string()).collect::<Vec<_>>().join(",");
+    drop(picked);
     Ok(Picked { endpoint, takes_salt, turn, destinations, routing })
 }
 

@@ -22,8 +22,6 @@ pub struct Note {
 
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    /// Notes are kept, since other routers may ask for them.
-    pub(super) are_kept: bool,
     last: VecDeque<Note>,
     /// Chunks of all notes, plus one for each note.
     chunks: usize,
@@ -42,7 +40,7 @@ impl Notes {
     const CHUNKS_MAX: usize = 1 << 17;
 
     pub(super) fn add(&mut self, space: u64, prompt: Fingerprints, endpoint: Number, is_heard: bool) {
-        if !self.are_kept || prompt.chunks().is_empty() {
+        if prompt.chunks().is_empty() {
             return;
         }
         let number = self.last.back().map_or_else(|| rand::random::<u32>().into(), |last| last.number + 1);

@@ -37,10 +37,12 @@ pub(crate) struct Picked<'r> {
 /// Why an endpoint was picked.
 struct Reasons<'r> {
     decision: Decision,
-    /// Endpoints that are only assumed to have part of the prompt, since it was sent to them before. In order.
-    guessed: Vec<&'r EndpointId>,
+    guessed: Guessed<'r>,
     at: Instant,
 }
+
+/// Endpoints that are only assumed to have part of the prompt, since it was sent to them before. In order.
+type Guessed<'r> = SmallVec<[&'r EndpointId; 4]>;
 
 impl Gateway {
     /// Picks the best endpoint `except` these, and books the request there. The caller then has to call
@@ -117,10 +119,10 @@ impl Gateway {
         &self,
         routing: &'r Routing,
         except: impl Fn(&Endpoint) -> bool,
-    ) -> (Vec<Candidate<'r>>, Vec<&'r EndpointId>) {
+    ) -> (Vec<Candidate<'r>>, Guessed<'r>) {
         let Routing { model, prompt, .. } = routing;
         let mut held: SmallVec<[_; 8]> = model.served.iter().map(|served| prompt.on_device(served)).collect();
-        let mut guessed = Vec::new();
+        let mut guessed = Guessed::new();
         if held.contains(&None) {
             let sent = self.history.leading_tokens(routing.space(), &prompt.fingerprints);
             for (held, served) in held.iter_mut().zip(&model.served) {
