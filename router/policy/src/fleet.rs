@@ -4,11 +4,15 @@
 //! its answer has, and its end. The fleet learns from all of them.
 
 mod arrivals;
+mod cache_size;
 mod decide;
 mod endpoint;
+mod evictions;
+mod freed;
 mod hand_over;
 mod hold;
 mod prefixes;
+mod reserve;
 mod room;
 mod running;
 mod scale;
@@ -20,6 +24,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use weft_types::EndpointId;
 
+use self::cache_size::Probe;
 use self::endpoint::Endpoint;
 use self::waiting::Prompt;
 use crate::by_name::ByName;
@@ -43,8 +48,9 @@ pub struct Fleet {
     coming: Coming,
     lengths: Lengths,
     popular: Popular,
-    /// When a request was last found to wait at any endpoint for longer than its prompt explains.
-    late: Option<Instant>,
+    /// When a request last waited at an endpoint for longer than its prompt explains, or took memory that is reserved.
+    crowded: Option<Instant>,
+    reserve_within: Duration,
 }
 
 /// An endpoint, as shown to operators.
@@ -87,6 +93,8 @@ struct Routed {
     /// Measurement from its first token, if the endpoint's speed is learnt only when the request ends: until then, the
     /// engine may report how many tokens it computed.
     prefill: Option<Prefill>,
+    /// What it shows of the size of the endpoint's memory.
+    probe: Option<Probe>,
 }
 
 /// Measurement of an endpoint's speed, from a first token.
@@ -121,7 +129,8 @@ impl Fleet {
             coming: Coming::default(),
             lengths: Lengths::default(),
             popular: Popular::default(),
-            late: None,
+            crowded: None,
+            reserve_within: Duration::ZERO,
         }
     }
 
@@ -141,6 +150,9 @@ impl Fleet {
         if self.priors.learn && !routed.behind_others {
             let whole = now.saturating_duration_since(routed.routed);
             let took = took.min(whole);
+            if let Some(probe) = &mut routed.probe {
+                probe.first_token(took, whole);
+            }
             if unsure_tokens > 0 {
                 let computed = [routed.tokens.saturating_sub(unsure_tokens), routed.tokens];
                 routed.prefill = Some(Prefill { took, whole, computed });
@@ -154,8 +166,12 @@ impl Fleet {
 
     /// Reports how many tokens of a prompt the engine computed. This only replaces a guess; it has no effect otherwise.
     pub fn computed(&mut self, ticket: Ticket, tokens: u32) {
-        if let Some(prefill) = self.requests.get_mut(&ticket).and_then(|routed| routed.prefill.as_mut()) {
+        let Some(routed) = self.requests.get_mut(&ticket) else { return };
+        if let Some(prefill) = &mut routed.prefill {
             prefill.computed = [tokens; 2];
+        }
+        if let Some(probe) = &mut routed.probe {
+            probe.computed(tokens);
         }
     }
 
@@ -194,6 +210,9 @@ impl Fleet {
         if let Some(prefill) = routed.prefill {
             endpoint.fade(now, &self.priors);
             endpoint.learn(prefill, &routed, &self.priors);
+        }
+        if let Some(probe) = &routed.probe {
+            endpoint.cache_size.learn(probe);
         }
         endpoint.ended(now, ticket);
         if endpoint.removed && endpoint.in_flight == 0 {

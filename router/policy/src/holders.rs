@@ -34,6 +34,11 @@ impl<'c> Holders<'c> {
         Self { nodes, best }
     }
 
+    /// Whether they were made of this very slice.
+    pub(crate) fn are(&self, nodes: &[(NodeId, u32)]) -> bool {
+        std::ptr::eq(self.nodes, nodes)
+    }
+
     /// Tokens of the prompt that an endpoint need not compute, and the node that it would fetch from.
     pub(crate) fn overlap(&self, candidate: &Candidate<'_>) -> (Overlap, Option<NodeId>) {
         let device_tokens = candidate.device_tokens;

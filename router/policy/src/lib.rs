@@ -36,11 +36,13 @@
 //! - Of what is not in device memory, k computes, loads from its node or fetches from a peer whatever costs least.
 //! - Device memory counts as it will be when the request has its turn. The requests ahead of it will have evicted part
 //!   of what is cached now. But a prefix that the prompt shares with one of them will be cached by then, so a second
-//!   request with the same prefix need not go elsewhere and have it computed twice.
+//!   request with the same prefix need not go elsewhere and have it computed twice. If k does not report its cache, it has
+//!   what it was sent, less what later requests have displaced.
 //! - `full`: a wait for room lasts a part of an answer, and those behind it wait, too. And a prompt that is computed where
 //!   memory is short evicts what sessions there will need again. *Fill* is the tokens of all requests at k, those of a
 //!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, the term is
-//!   0 unless an endpoint was full lately. Once k is full, each new token evicts one, however many wait: if fill counted
+//!   0 until an endpoint was full, or has evicted a prompt.
+//!   Once k is full, each new token evicts one, however many wait: if fill counted
 //!   beyond 1, sessions would move between overloaded endpoints. *Twice* is the share of k's memory that a prefix would take
 //!   which is in use elsewhere, but not at k. Even if k has it cached, that memory is lost to others during the answer.
 //! - `shared`: a prefix that many requests have is computed once at k for all that follow, so the first does not bear
@@ -59,7 +61,7 @@
 //! than the others is taken to be nearer to its limit. `docs/routing-study.md` compares the policy with others.
 //!
 //! Before that, [`Queue`] decides which requests are admitted at all, [`Fleet::holds`] whether one waits in the router
-//! because all endpoints are full, and [`Fleet::hand_over`] whether a prefill-only endpoint computes the prompt first.
+//! because memory or places are short, and [`Fleet::hand_over`] whether a prefill-only endpoint computes the prompt first.
 //! After the answer, [`Pauses`] tells whether the session's context will be needed again.
 //!
 //! # Invariants
@@ -96,7 +98,7 @@ pub use beginning::Beginning;
 pub use coming::ComingPrompt;
 pub use decision::{Ask, Candidate, Considered, Decision, Overlap, Source, Terms, Ticket};
 pub use fleet::{EndpointView, Fleet};
-pub use line::{Hold, Line, LinePlace};
+pub use line::{Hold, Line, LinePlace, Waited};
 pub use other_routers::Load;
 pub use pauses::{Expected, PauseEvent, Pauses};
 pub use rate::Priors;

@@ -26,6 +26,15 @@ pub struct Hold {
     pub(crate) shared_tokens: u32,
 }
 
+/// How long a request has been in its line.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Waited {
+    /// Its own time there.
+    pub own: Duration,
+    /// That of the first request; `None`: it is the first.
+    pub first: Option<Duration>,
+}
+
 #[derive(Debug)]
 struct HeldRequest<W> {
     beginning: Beginning,

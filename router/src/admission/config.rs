@@ -26,6 +26,11 @@ pub struct AdmissionConfig {
     /// Whether requests wait in the router while all engines of their model are full, so that each goes to the engine
     /// that has room first (docs/overload.md). With false, they wait in the engines' queues. Default true.
     pub hold: bool,
+    /// Longest time that a request with a new prompt waits in the router, so that engines do not evict the contexts of
+    /// sessions that are about to go on (docs/overload.md). It needs `hold`. Default 0 s: no memory is reserved for
+    /// them.
+    #[serde(with = "duration")]
+    pub reserve_within: Duration,
     /// Settings of each tenant that `tenants` does not name, and of callers without an API key.
     pub tenant: TenantShare,
     /// Settings of single tenants, by name. Default none.
@@ -102,6 +107,7 @@ impl Default for AdmissionConfig {
             waiting: 1024,
             wait_within: Duration::from_secs(30),
             hold: true,
+            reserve_within: Duration::ZERO,
             tenant: TenantShare::default(),
             tenants: BTreeMap::new(),
         }

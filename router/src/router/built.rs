@@ -110,7 +110,9 @@ impl Built {
             paused: Arc::clone(&engines.paused),
             has_tokenizers: watch::Sender::new(!models.awaits_tokenizers),
             models: ArcSwap::new(models),
-            fleet: Arc::new(Mutex::new(Fleet::new(config.policy, config.priors))),
+            fleet: Arc::new(Mutex::new(
+                Fleet::new(config.policy, config.priors).reserving(config.admission.reserve_within),
+            )),
             lines: Lines::default(),
             hints,
             prompts: Arc::new(Prompts::new(

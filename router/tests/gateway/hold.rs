@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use weft_router::Config;
 
 use crate::cluster::{COMPLETIONS, Cluster, endpoint, soon, sum, until};
-use crate::engine::{Asked, Engine, Streaming};
+use crate::engine::{Asked, Engine, MEMORY_TOKENS, Streaming};
 
 const WAITING: &str = "weft_router_admission_waiting_requests{model=\"sim-8b\"}";
 const TOKEN: &str = "data: {\"choices\":[{\"text\":\"a\"}]}\n\n";
@@ -44,7 +44,8 @@ impl Full {
         full
     }
 
-    async fn with(change: impl FnOnce(&mut Config)) -> Self {
+    /// Engines without any requests yet.
+    async fn idle(change: impl FnOnce(&mut Config)) -> Self {
         let engines = [Engine::start().await, Engine::start().await];
         let cluster = Cluster::of_roster(&engines.each_ref(), |config| {
             // No request goes on only because its time is over.
@@ -52,7 +53,11 @@ impl Full {
             change(config);
         })
         .await;
-        let mut full = Self { cluster, engines, running: [vec![], vec![]], queued: [vec![], vec![]], clients: vec![] };
+        Self { cluster, engines, running: [vec![], vec![]], queued: [vec![], vec![]], clients: vec![] }
+    }
+
+    async fn with(change: impl FnOnce(&mut Config)) -> Self {
+        let mut full = Self::idle(change).await;
         while full.running.iter().any(|running| running.len() < PLACES) {
             let (engine, asked) = full.send().await.unwrap();
             let answer = asked.stream("text/event-stream");
@@ -80,9 +85,13 @@ impl Full {
 
     /// Sends a new prompt. Returns the engine that gets it; `None`: it is held.
     async fn send(&mut self) -> Option<(usize, Asked)> {
+        self.send_this(&prompt(self.clients.len() as u32, 0)).await
+    }
+
+    async fn send_this(&mut self, body: &str) -> Option<(usize, Asked)> {
         let waiting = async || sum(&self.cluster.admin("/metrics").await, WAITING).unwrap_or(0.0);
         let before = waiting().await;
-        self.clients.push(self.cluster.posting(COMPLETIONS, &prompt(self.clients.len() as u32, 0)));
+        self.clients.push(self.cluster.posting(COMPLETIONS, body));
         let [one, other] = &mut self.engines;
         select! {
             asked = one.asked() => Some((0, asked)),
@@ -180,4 +189,30 @@ async fn a_request_keeps_its_engines_if_an_alias_has_the_name_of_its_model() {
 async fn the_operator_may_have_all_requests_wait_at_the_engines() {
     let full = Full::with(|config| config.admission.hold = false).await;
     assert_eq!(full.clients.len(), REQUESTS_MAX);
+}
+
+#[tokio::test]
+async fn with_a_reserve_a_new_prompt_waits_before_the_memory_is_full() {
+    let mut full = Full::idle(|config| config.admission.reserve_within = Duration::from_secs(3600)).await;
+    until(async || full.cluster.admin("/state").await.matches(&MEMORY_TOKENS.to_string()).count() >= 2).await;
+    let system: Vec<_> = (0..200).collect();
+    let context = |token: u32| {
+        let tokens = [system.clone(), vec![token; MEMORY_TOKENS as usize / 10]].concat();
+        json!({"model": "sim-8b", "prompt": tokens}).to_string()
+    };
+    // The index never lists more than this, so the rest is lost each time.
+    for device in ["e0:0/device", "e1:0/device"] {
+        full.cluster.directory.store(device, &system, 2);
+    }
+    for _ in 0..4 {
+        let (_, asked) = full.send_this(&context(0)).await.unwrap();
+        full.answered(asked).await;
+    }
+    while let Some((engine, asked)) = full.send_this(&context(1 + full.clients.len() as u32)).await {
+        full.queued[engine].push(asked);
+        assert!(full.clients.len() < 10, "half of the memory is in use");
+    }
+    full.empty(1);
+    let asked = full.engines[1].asked().await;
+    assert_eq!(full.answered(asked).await, "e1");
 }

@@ -1,5 +1,7 @@
 //! Parameters of a simulation: engines, their memories, and the links between them.
 
+use std::time::Duration;
+
 use weft_engine_model::{Gpu, Limits, Model, Speeds, kv_tokens, speeds};
 
 /// A fleet of replicas, all with the same model.
@@ -35,6 +37,8 @@ pub struct Setup {
     pub reports: bool,
     /// Whether engines say how large their KV memory is, and how much of each prompt it had, as vLLM and SGLang can.
     pub tells_memory: bool,
+    /// Setting `admission.reserve_within` of weft's routers.
+    pub reserve_within: Duration,
 }
 
 /// The speed and the limits of an engine.
@@ -205,6 +209,7 @@ impl Default for Setup {
             routers: 1,
             reports: true,
             tells_memory: true,
+            reserve_within: Duration::ZERO,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Input and output of a routing rule.
 
-use weft_policy::{Ask, Beginning, Hold};
+use weft_policy::{Ask, Beginning, Hold, Waited};
 
 use crate::{Request, Setup};
 
@@ -14,9 +14,8 @@ pub trait Rule {
         false
     }
 
-    /// Whether a request that has waited in its router for `held_s` seconds goes on waiting. `is_first`: no other has
-    /// waited there longer.
-    fn holds(&mut self, _view: &View<'_>, _held_s: f64, _is_first: bool) -> Option<Hold> {
+    /// Whether a request that has `waited` so long in its router goes on waiting.
+    fn holds(&mut self, _view: &View<'_>, _waited: Waited) -> Option<Hold> {
         None
     }
 

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows where a test failed")]
 
+use std::time::Duration;
+
 use weft_engine_model::{Gpu, Model};
 use weft_route_sim::{Engine, Host, NAMES, Run, Setup, Traffic, Turn, Workload, fleets, rule, simulate};
 
@@ -210,4 +212,45 @@ fn in_overload_no_request_waits_at_one_engine_while_another_has_room() {
     let workloads = (0..4).map(|seed| traffic("long answers").workload(&setup, 1.3, 600.0, seed));
     let late = workloads.map(|workload| late_beside("least-requests", &setup, &workload)).sum::<f64>() / 4.0;
     assert!(late < 0.9, "{late}");
+}
+
+/// Each engine has memory for three of the sixteen documents that are in use.
+#[test]
+fn no_request_waits_behind_others_for_a_document_that_was_evicted() {
+    for (name, most) in [("3 L4, router alone", 0.95), ("3 L4, memory unknown", 1.2)] {
+        let setup = fleet(name);
+        let workloads = (0..12).map(|seed| traffic("documents").workload(&setup, 0.3, 600.0, seed));
+        let late = workloads.map(|workload| late_beside("gie", &setup, &workload)).sum::<f64>() / 12.0;
+        assert!(late < most, "{name}: {late}");
+    }
+}
+
+/// The four waiting times with a reserve for sessions, divided by those without.
+fn with_a_reserve(setup: &Setup, workload: &Workload) -> [f64; 4] {
+    let reserving = Setup { reserve_within: Duration::from_secs(60), ..*setup };
+    let [with, without] = [&reserving, setup].map(|setup| run("weft", setup, workload).waits_s());
+    std::array::from_fn(|figure| with[figure] / without[figure])
+}
+
+/// The engines can serve this load only if most contexts are still there when their tools come back.
+#[test]
+fn with_a_reserve_agents_do_not_evict_each_other() {
+    for reports in [true, false] {
+        let setup = Setup { replicas: 3, reports, ..fleet("8 H100") };
+        let ratios = with_a_reserve(&setup, &traffic("agents").workload(&setup, 0.7, 120.0, 1));
+        assert!(ratios[0] < 0.7 && ratios[2] < 0.6, "{reports}: {ratios:?}");
+    }
+}
+
+#[test]
+fn nothing_is_reserved_where_that_would_keep_nothing_or_is_not_needed() {
+    let setup = Setup { replicas: 3, ..fleet("8 H100") };
+    let with_nodes = Setup { host: Some(Host { tokens: 8_000_000, bytes_per_s: 25e9 }), ..setup };
+    let slow_tools = Traffic { think_s: 300.0, turns: 3, user_tokens: 4_000.0, ..traffic("agents") };
+    for (setup, traffic, span_s) in
+        [(setup, traffic("nothing in common"), 20.0), (setup, slow_tools, 60.0), (with_nodes, traffic("agents"), 40.0)]
+    {
+        let ratios = with_a_reserve(&setup, &traffic.workload(&setup, 0.9, span_s, 1));
+        assert!(ratios.iter().all(|ratio| *ratio < 1.1), "{}: {ratios:?}", traffic.name);
+    }
 }

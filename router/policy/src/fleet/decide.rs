@@ -1,12 +1,14 @@
 //! Routing decisions: computes the cost of each endpoint that could answer, picks the cheapest, and books the request
 //! there.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use smallvec::SmallVec;
 use weft_types::EndpointId;
 
+use super::cache_size::CacheSize;
 use super::endpoint::Endpoint;
+use super::reserve::Lost;
 use super::room::Seen;
 use super::{Fleet, Routed};
 use crate::holders::Holders;
@@ -27,9 +29,9 @@ pub(super) struct Snapshot<'c, 'a> {
     pub(super) candidate: &'c Candidate<'a>,
     pub(super) rates: Rates,
     pace: Pace,
-    step: Step,
+    pub(super) step: Step,
     /// Requests that the endpoint is answering, including those of other routers.
-    in_flight: u32,
+    pub(super) in_flight: u32,
     /// Those of them that have no first token yet.
     pub(super) waiting: u32,
     /// Seconds until their prompts are computed.
@@ -47,18 +49,22 @@ pub(super) struct Snapshot<'c, 'a> {
     /// Cost of copying a token to its node, relative to computing one.
     copies: f64,
     seen: Seen,
-    /// Known only when the endpoints have been compared.
-    crowding: Crowding,
+    cache_size: CacheSize,
+    pub(super) lost: Lost,
     /// Most leading tokens that the prompt has in common with a request there.
     pub(super) shared_tokens: u32,
     /// Seconds to load the request's adapter, times the likelihood that it has to be loaded.
     adapter_seconds: f64,
     /// Leading tokens of the prompt that earlier requests will have computed there by the request's turn.
     coming_tokens: u32,
-    /// Share of the tokens cached there that will not be evicted before the request's turn.
-    keeps: f64,
     /// When a request there was last found to wait for longer than its prompt explains.
     pub(super) late: Option<Instant>,
+    // The rest is known only when the endpoints have been compared.
+    pub(super) crowding: Crowding,
+    /// Leading tokens of the prompt in its device memory.
+    device_tokens: u32,
+    /// Share of these that will not be evicted before the request's turn.
+    keeps: f64,
 }
 
 impl Snapshot<'_, '_> {
@@ -89,8 +95,10 @@ impl Fleet {
         near: Option<&EndpointId>,
         dice: u64,
     ) -> Option<Decision> {
-        let Weighed { snapshots, considered, outlook } = self.weigh(now, ask, answering(candidates));
-        let picked = self.pick(&considered, near, dice)?;
+        let weighed = self.weigh(now, ask, answering(candidates));
+        let picked = self.pick(&weighed.considered, near, dice)?;
+        self.count_lost(now, ask, &weighed, picked);
+        let Weighed { snapshots, considered, outlook } = weighed;
         self.popular.add(&ask.beginning, outlook.prefix_tokens);
         let ticket = self.book(now, ask, &considered[picked], &snapshots[picked]);
         Some(Decision::new(picked, considered, ticket))
@@ -112,15 +120,16 @@ impl Fleet {
         }
         let outlook = self.outlook(ask, length, &snapshots);
         let waiting_per_second = waiting_per_second(&snapshots);
-        // Endpoints with the same model key share one slice of nodes. Its address stands for the key, so that each
-        // slice is searched once and not for every endpoint.
-        let mut holders: BTreeMap<_, Holders<'_>> = BTreeMap::new();
+        // Endpoints with the same model key share one slice of nodes, which is searched once for all of them.
+        let mut holders: SmallVec<[Holders<'_>; 1]> = SmallVec::new();
         let consider = |snapshot: &Snapshot<'c, 'a>| {
             let nodes = snapshot.candidate.nodes;
-            let search = || Holders::new(nodes, |node| self.links.sends_in(now, node));
-            let holders = holders.entry(nodes.as_ptr()).or_insert_with(search);
+            let place = holders.iter().position(|known| known.are(nodes)).unwrap_or_else(|| {
+                holders.push(Holders::new(nodes, |node| self.links.sends_in(now, node)));
+                holders.len() - 1
+            });
             let waiting = snapshot.burst.max(waiting_per_second * snapshot.prompt_seconds);
-            self.consider(now, &outlook, snapshot, holders, waiting)
+            self.consider(now, &outlook, snapshot, &holders[place], waiting)
         };
         let considered = snapshots.iter().map(consider).collect();
         Weighed { snapshots, considered, outlook }
@@ -133,8 +142,7 @@ impl Fleet {
         for snapshot in snapshots {
             let step = snapshot.duration_of_step();
             let wait = snapshot.prompt_seconds + snapshot.crowding.answers * length * step;
-            let computing =
-                snapshot.rates.prefill.seconds_for(ask.tokens.saturating_sub(snapshot.candidate.device_tokens));
+            let computing = snapshot.rates.prefill.seconds_for(ask.tokens.saturating_sub(snapshot.device_tokens));
             least_first = least_first.min(wait + step + computing);
             least_step = least_step.min(step);
             prefix_tokens = prefix_tokens.max(snapshot.shared_tokens);
@@ -153,9 +161,8 @@ impl Fleet {
     fn snapshot<'c, 'a>(&mut self, now: Instant, ask: &Ask, candidate: &'c Candidate<'a>) -> Snapshot<'c, 'a> {
         let others = self.other_routers.load(now, &candidate.endpoint);
         let endpoint = self.endpoints.get_or_insert_with(&candidate.endpoint, || Endpoint::new(now, &self.priors));
-        endpoint.room.set_memory(candidate.memory_tokens);
         endpoint.advance(now, others, &self.priors);
-        self.late = self.late.max(endpoint.late);
+        self.crowded = self.crowded.max(endpoint.late);
         let shared_tokens = endpoint.prefixes.shared_tokens(ask);
         // A guess includes the prompts that wait there, unless the engine was found to keep nothing.
         let most = if candidate.reported { shared_tokens } else { shared_tokens.min(candidate.device_tokens) };
@@ -176,12 +183,15 @@ impl Fleet {
             others_wait: others.waiting > 0,
             copies: endpoint.copies.weight(now, candidate.tier_tokens),
             seen: endpoint.room.seen,
-            crowding: Crowding::default(),
+            cache_size: endpoint.cache_size,
+            lost: endpoint.lost,
             shared_tokens,
             adapter_seconds: ask.adapter.map_or(0.0, |adapter| endpoint.adapters.load_seconds(adapter)),
             coming_tokens: own_coming.max(self.coming.tokens(now, &candidate.endpoint, &ask.beginning)),
-            keeps: endpoint.waiting.keeps(candidate.memory_tokens),
             late: endpoint.late,
+            crowding: Crowding::default(),
+            device_tokens: candidate.device_tokens,
+            keeps: 1.0,
         }
     }
 
@@ -195,12 +205,17 @@ impl Fleet {
         let tokens_per_second = measured.unwrap_or_else(|| self.priors.prefill_by(answered()));
         let mean_in_flight = mean_in_flight(snapshots);
         let seen = Seen::at_any(snapshots.iter().map(|snapshot| &snapshot.seen));
+        let cache_size = CacheSize::of_all(snapshots.iter().map(|snapshot| snapshot.cache_size));
         for snapshot in snapshots {
             snapshot.rates.prefill = snapshot.rates.prefill.among(tokens_per_second, prior);
             snapshot.step = snapshot.pace.own(step);
             if let Some(endpoint) = self.endpoints.get_mut(&snapshot.candidate.endpoint) {
                 endpoint.step = snapshot.step;
                 endpoint.prefill = snapshot.rates.prefill;
+                let memory_tokens = endpoint.memory_tokens(snapshot.candidate, &cache_size);
+                endpoint.room.set_memory(memory_tokens);
+                snapshot.device_tokens = endpoint.device_tokens(ask, snapshot.candidate, snapshot.shared_tokens);
+                snapshot.keeps = endpoint.waiting.keeps(memory_tokens);
                 snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, &seen);
                 if !ask.streamed {
                     snapshot.crowding.unseen_answers = seen.unseen_wait(snapshot.in_flight.into(), mean_in_flight);
@@ -218,10 +233,10 @@ impl Fleet {
         holders: &Holders<'_>,
         waiting: f64,
     ) -> Considered {
-        let Snapshot { candidate, rates, coming_tokens, keeps, .. } = snapshot;
+        let Snapshot { candidate, rates, coming_tokens, device_tokens, keeps, .. } = snapshot;
         let (mut overlap, peer) = holders.overlap(candidate);
-        let kept_tokens = (f64::from(overlap.device_tokens) * keeps) as u32;
-        overlap.device_tokens = overlap.device_tokens.max(*coming_tokens);
+        let kept_tokens = (f64::from(*device_tokens) * keeps) as u32;
+        overlap.device_tokens = *device_tokens.max(coming_tokens);
         let links = match (&peer, &candidate.node) {
             (Some(from), Some(to)) => self.links.free_in(now, from, to),
             _ => 0.0,
@@ -288,6 +303,7 @@ impl Fleet {
         if snapshot.candidate.tier_tokens > 0 {
             endpoint.copies.add(now, picked.overlap.copied_tokens());
         }
+        let probe = endpoint.probe(ask, snapshot.candidate, snapshot.shared_tokens, &self.priors);
         let alone = endpoint.book(now, ticket, ask, &terms, snapshot.candidate.reported, &self.priors);
         let routed = Routed {
             endpoint: picked.endpoint.clone(),
@@ -302,6 +318,7 @@ impl Fleet {
             may_block: snapshot.crowding.may_block,
             context_tokens: snapshot.context_tokens + f64::from(ask.tokens),
             prefill: None,
+            probe,
         };
         self.requests.insert(ticket, routed);
         ticket
@@ -340,7 +357,7 @@ fn spread_adapters(snapshots: &mut [Snapshot<'_, '_>]) {
 /// Endpoints that are left to pick from, as indices into `considered`.
 struct Shortlist<'c> {
     considered: &'c [Considered],
-    indices: Vec<usize>,
+    indices: SmallVec<[usize; 8]>,
 }
 
 impl Shortlist<'_> {
@@ -356,7 +373,7 @@ impl Shortlist<'_> {
     fn prefer(mut self, endpoint: Option<&EndpointId>) -> Self {
         let is_preferred = |index: &usize| Some(&self.considered[*index].endpoint) == endpoint;
         if self.indices.iter().any(is_preferred) {
-            self.indices.retain(is_preferred);
+            self.indices.retain(|index| is_preferred(index));
         }
         self
     }

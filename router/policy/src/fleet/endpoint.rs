@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use super::arrivals::Arrivals;
+use super::cache_size::CacheSize;
+use super::freed::Freed;
 use super::prefixes::Prefixes;
+use super::reserve::Lost;
 use super::room::{Demand, Held, Room, Seen};
 use super::running::Running;
 use super::scale::Scale;
@@ -34,6 +37,9 @@ pub(super) struct Endpoint {
     running: Running,
     pub(super) room: Room,
     pub(super) prefixes: Prefixes,
+    pub(super) freed: Freed,
+    pub(super) cache_size: CacheSize,
+    pub(super) lost: Lost,
     pub(super) scale: Scale,
     /// Tokens that were recently copied to its node, although another node had them.
     pub(super) copies: Copies,
@@ -73,6 +79,9 @@ impl Endpoint {
             running: Running::new(now),
             room: Room::default(),
             prefixes: Prefixes::default(),
+            freed: Freed::default(),
+            cache_size: CacheSize::default(),
+            lost: Lost::default(),
             scale: Scale::default(),
             copies: Copies::default(),
             adapters: Adapters::default(),
@@ -106,8 +115,13 @@ impl Endpoint {
         self.running.context_tokens(typical)
     }
 
+    /// Tokens of the answers that run there, so far.
+    pub(super) fn generated_tokens(&self) -> f64 {
+        self.running.generated()
+    }
+
     /// Duration of a step with what runs there.
-    fn step_seconds(&self) -> f64 {
+    pub(super) fn step_seconds(&self) -> f64 {
         self.step.seconds(self.context_tokens(0.0))
     }
 
@@ -192,6 +206,7 @@ impl Endpoint {
             loaded: now + Duration::from_secs_f64(fetch_seconds),
             due: now + due,
         };
+        self.freed.allocate(self.scale.of(prompt.added_tokens.into()));
         self.waiting.add(now, prompt)
     }
 
@@ -243,11 +258,15 @@ impl Endpoint {
     /// Removes a request that has ended.
     pub(super) fn ended(&mut self, now: Instant, ticket: Ticket) {
         self.stepped = Some(now);
-        self.prefixes.remove(ticket);
+        let freed = self.prefixes.remove(ticket);
         self.waiting.leave(now, ticket);
         self.running.go_on(now, &self.step);
-        self.running.end(ticket);
+        self.freed.allocate(self.running.end(ticket));
         self.in_flight = self.in_flight.saturating_sub(1);
+        if let Some((prompt, tokens)) = freed {
+            // What running answers have generated is allocated when they end.
+            self.freed.add(&prompt, tokens, self.held().tokens - self.running.generated());
+        }
         self.arrivals.limit(self.in_flight);
         self.waiting.answer_ended(self.in_flight > 0);
     }
@@ -271,6 +290,8 @@ impl Endpoint {
         if elapsed >= AT_ONCE {
             self.rates.fade(elapsed, priors);
             self.pace.fade(elapsed);
+            self.cache_size.fade(elapsed);
+            self.lost.fade(elapsed);
             self.at = now;
         }
     }

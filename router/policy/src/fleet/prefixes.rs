@@ -3,6 +3,8 @@
 //! Prompts are sorted like words in a dictionary. So a prompt has most in common with one of its two neighbours, and
 //! nothing compares more than a few prompts, or more than a few chunks of each.
 
+use std::ops::Range;
+
 use crate::{Ask, Beginning, Ticket};
 
 /// Prompts at one endpoint.
@@ -50,10 +52,13 @@ impl Prefixes {
         added.clamp(0, ask.tokens.into()) as u32
     }
 
-    pub(super) fn remove(&mut self, ticket: Ticket) {
-        let Some(place) = self.sorted.iter().position(|prompt| prompt.ticket == ticket) else { return };
-        self.tokens = self.tokens.saturating_add_signed(-self.added_by(place));
-        self.sorted.remove(place);
+    /// Removes a prompt. Returns it, with those of its tokens that no other one has.
+    pub(super) fn remove(&mut self, ticket: Ticket) -> Option<(Beginning, Range<u32>)> {
+        let place = self.sorted.iter().position(|prompt| prompt.ticket == ticket)?;
+        let added = self.added_by(place);
+        self.tokens = self.tokens.saturating_add_signed(-added);
+        let Prompt { beginning, tokens, .. } = self.sorted.remove(place);
+        Some((beginning, tokens - added.clamp(0, tokens.into()) as u32..tokens))
     }
 
     fn place(&self, beginning: &Beginning) -> usize {

@@ -72,6 +72,11 @@ impl Seen {
         })
     }
 
+    /// Most tokens that ran at the same time.
+    pub(super) fn most_tokens(&self) -> f64 {
+        self.most.tokens
+    }
+
     /// Expected wait for a place behind so many `requests`, beyond that at an endpoint with the `mean` number, relative to
     /// the duration of an answer. 0 if a limit is known.
     pub(super) fn unseen_wait(&self, requests: f64, mean: f64) -> f64 {
@@ -126,6 +131,11 @@ impl Room {
 
     pub(super) fn set_memory(&mut self, tokens: u64) {
         self.memory_tokens = tokens as f64;
+    }
+
+    /// Tokens for which there is KV memory; `None` if that is unknown.
+    pub(super) fn memory_tokens(&self) -> Option<f64> {
+        (self.memory_tokens > 0.0).then_some(self.memory_tokens)
     }
 
     /// How crowded the endpoint would be. Not at all, if none of its limits is known. `all`: see [`Seen::at_any`].

@@ -116,15 +116,17 @@ impl Running {
         answer.begun_steps = begun_steps;
     }
 
-    /// An answer has ended, if it had begun.
-    pub(super) fn end(&mut self, ticket: Ticket) {
-        let Some(answer) = self.answers.remove(&ticket) else { return };
+    /// An answer has ended, if it had begun. Returns its tokens.
+    pub(super) fn end(&mut self, ticket: Ticket) -> f64 {
+        let Some(answer) = self.answers.remove(&ticket) else { return 0.0 };
+        let tokens = self.total.steps - answer.begun_steps;
         self.prompt_tokens -= answer.prompt_tokens;
         self.begun_steps -= answer.begun_steps;
         if self.answers.is_empty() {
             // Sums of many numbers would drift.
             *self = Self { others: self.others, ..Self::new(self.at) };
         }
+        tokens
     }
 
     /// The pace of an answer that has so many tokens by now: the mean context since its first token, and the time that

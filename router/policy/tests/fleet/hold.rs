@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_policy::{Ask, Beginning, Candidate, Fleet, Policy, Priors, Ticket};
+use weft_policy::{Ask, Beginning, Candidate, Fleet, Policy, Priors, Ticket, Waited};
 
 use crate::candidate;
 
@@ -60,7 +60,10 @@ impl Router {
         if document <= 3 {
             endpoints[0].device_tokens = 6_000;
         }
-        self.fleet.holds(self.now, &about(document), &endpoints, Duration::from_secs(held_seconds), is_first).is_some()
+        let own = Duration::from_secs(held_seconds);
+        self.fleet
+            .holds(self.now, &about(document), &endpoints, Waited { own, first: (!is_first).then_some(own) })
+            .is_some()
     }
 }
 

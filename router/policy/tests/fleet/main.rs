@@ -6,6 +6,7 @@
 mod answers;
 mod by_its_turn;
 mod decisions;
+mod evicted;
 mod hand_over;
 mod hold;
 mod in_one_piece;

@@ -1,16 +1,16 @@
-//! Holds a request back while all engines of its model are full. The policy decides that: see [`Fleet::holds`].
+//! Holds a request back while the engines of its model have no room for it. The policy decides that: see [`Fleet::holds`].
 //!
 //! [`Fleet::holds`]: weft_policy::Fleet::holds
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use weft_engines::endpoint::PrefillRole;
-use weft_policy::{Beginning, Hold, Line, LinePlace};
+use weft_policy::{Beginning, Hold, Line, LinePlace, Waited};
 
 use super::{Gateway, Routing};
 use crate::exchange::Exchange;
@@ -57,11 +57,10 @@ impl Gateway {
             let (is_first, first_since) = in_line.first();
             let now = Instant::now();
             let left = self.limits.first_byte_within.saturating_sub(now - since);
-            let Some(hold) = self.holds(now, routing, now - since, is_first).filter(|_| !left.is_zero()) else {
-                break Ok(());
-            };
             // It is likely to be held as long as the first one has been.
             let wait = now - first_since;
+            let waited = Waited { own: now - since, first: (!is_first).then_some(wait) };
+            let Some(hold) = self.holds(now, routing, waited).filter(|_| !left.is_zero()) else { break Ok(()) };
             if routing.deadline.is_some_and(|deadline| deadline <= since + wait) {
                 break Err(self.admission.refuse_late(exchange.passing.take(), &routing.caller.tenant, wait));
             }
@@ -79,9 +78,9 @@ impl Gateway {
         result.map(|()| in_line)
     }
 
-    fn holds(&self, now: Instant, routing: &Routing, held: Duration, is_first: bool) -> Option<Hold> {
+    fn holds(&self, now: Instant, routing: &Routing, waited: Waited) -> Option<Hold> {
         let (candidates, _) = self.candidates(routing, |_| false);
-        self.fleet.lock().holds(now, &routing.ask(routing.streamed), &candidates, held, is_first)
+        self.fleet.lock().holds(now, &routing.ask(routing.streamed), &candidates, waited)
     }
 
     /// Catches up on which engines serve the request's model, and on what they have cached. The engines stay as they

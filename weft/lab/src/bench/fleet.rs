@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::json;
@@ -75,6 +76,9 @@ pub(crate) struct FleetArgs {
     /// ones mostly show how a fleet starts. [default: 600; with `--processes`, 60]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=86_400))]
     seconds: Option<u32>,
+    /// Setting `admission.reserve_within` of weft's routers, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    reserve_within: u64,
 }
 
 /// One kind of traffic on one fleet.
@@ -135,6 +139,9 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
         args.only.join("' or '"),
         Traffic::ALL.map(|traffic| format!("'{}'", traffic.name)).join(", ")
     );
+    for cell in &mut cells {
+        cell.setup.reserve_within = Duration::from_secs(args.reserve_within);
+    }
     let FleetArgs { common, processes, peers, policy, seeds, .. } = args;
     let seeds = if common.quick { 1 } else { seeds };
     let waits = if processes {

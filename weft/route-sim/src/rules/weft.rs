@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use weft_policy::{Candidate, Fleet, Hold, Pauses, Policy, Priors, Source, Ticket, turn};
+use weft_policy::{Candidate, Fleet, Hold, Pauses, Policy, Priors, Source, Ticket, Waited, turn};
 use weft_types::{EndpointId, NodeId};
 
 use super::sent::Sent;
@@ -56,7 +56,9 @@ impl Weft {
             ..Priors::default()
         };
         Self {
-            fleets: (0..setup.routers).map(|_| Fleet::new(Policy::Weft, priors)).collect(),
+            fleets: (0..setup.routers)
+                .map(|_| Fleet::new(Policy::Weft, priors).reserving(setup.reserve_within))
+                .collect(),
             sent: (!setup.reports).then(|| Sent::new(setup.routers, setup.replicas)),
             coming: vec![0; setup.routers],
             exchanged_s: [0.0; 2],
@@ -177,12 +179,12 @@ impl Rule for Weft {
         self.fleets[router].may_hold(self.at(now_s))
     }
 
-    fn holds(&mut self, view: &View<'_>, held_s: f64, is_first: bool) -> Option<Hold> {
+    fn holds(&mut self, view: &View<'_>, waited: Waited) -> Option<Hold> {
         self.exchange(view.now_s);
         let nodes = self.nodes(view);
         let candidates = self.candidates(view, &nodes, u64::MAX);
         let now = self.at(view.now_s);
-        self.fleets[view.router].holds(now, &view.ask(), &candidates, Duration::from_secs_f64(held_s), is_first)
+        self.fleets[view.router].holds(now, &view.ask(), &candidates, waited)
     }
 
     fn first_token(&mut self, now_s: f64, number: usize) {

@@ -1,9 +1,10 @@
 //! What happens to a request from its arrival at a router until it is handed to an engine.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rand::{Rng, RngCore};
-use weft_policy::{Hold, LinePlace};
+use weft_policy::{Hold, LinePlace, Waited};
 
 use super::{Event, World};
 use crate::replica::Replica;
@@ -23,13 +24,9 @@ impl World<'_> {
     }
 
     pub(super) fn asks(&mut self, number: usize, place: LinePlace, rule: &mut dyn Rule) {
-        if self.is_first(number) {
+        if self.lines[self.routed[number].router].first().is_some_and(|(_, first)| *first == number) {
             self.call(number, place, rule);
         }
-    }
-
-    fn is_first(&self, number: usize) -> bool {
-        self.lines[self.routed[number].router].first().is_some_and(|(_, first)| *first == number)
     }
 
     /// Has a request in a line ask whether it may go, and then those that it calls by going.
@@ -37,11 +34,12 @@ impl World<'_> {
         let router = self.routed[number].router;
         let mut called = BTreeMap::from([(place, number)]);
         while let Some((place, number)) = called.pop_first() {
-            let held_s = self.now_s - self.routed[number].arrived_s;
-            let is_first = self.is_first(number);
-            if let Some(hold) = self.look(number, |view| rule.holds(view, held_s, is_first)) {
+            let held = |number: usize| Duration::from_secs_f64(self.now_s - self.routed[number].arrived_s);
+            let first = self.lines[router].first().map(|(_, first)| *first).filter(|first| *first != number);
+            let waited = Waited { own: held(number), first: first.map(held) };
+            if let Some(hold) = self.look(number, |view| rule.holds(view, waited)) {
                 self.lines[router].hold(place, hold);
-                if is_first {
+                if first.is_none() {
                     self.schedule(self.now_s + Hold::ASK_EVERY.as_secs_f64(), Event::Asks(number, place));
                 }
             } else {

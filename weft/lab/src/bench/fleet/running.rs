@@ -72,6 +72,7 @@ impl RunningFleet {
                 Contender::Weft(policy) => {
                     let config = json!({
                         "http": addr, "admin": admin, "policy": policy, "endpoints_file": fleet.list(),
+                        "admission": { "reserve_within": format!("{}s", setup.reserve_within.as_secs()) },
                         // Like the load balancers that they stand for, other policies do not know of each other.
                         "routers": if policy == "weft" && admins.len() > 1 { &admins[..] } else { &[] },
                     });

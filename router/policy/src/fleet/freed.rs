@@ -1,0 +1,133 @@
+//! When the prompts that an endpoint was sent were freed, to tell which of them its engine has evicted since.
+//!
+//! Engines evict what was freed longest ago, and of a prompt its end first (vLLM's `FreeKVCacheBlockQueue`, SGLang's
+//! `RadixCache.evict`). So a prompt is kept until the memory is filled by what was in use when it was freed, and by what
+//! was allocated since. The sum of both is its age, in the engine's tokens.
+//!
+//! A prompt's beginning may have been used later than its end. So it is recorded at a few lengths, two for each doubling.
+
+use std::iter::successors;
+use std::ops::Range;
+
+use crate::Beginning;
+
+/// The prefixes that were freed at one endpoint. Those that share a place displace each other.
+#[derive(Debug, Default)]
+pub(super) struct Freed {
+    /// Tokens for which memory was allocated so far.
+    allocated: f64,
+    /// Empty until a prefix is recorded.
+    places: Vec<Prefix>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Prefix {
+    fingerprint: u64,
+    /// [`Freed::allocated`] when it was freed, and the tokens that were in use then.
+    allocated: f64,
+    in_use: f64,
+}
+
+impl Freed {
+    const PLACES: usize = 1024;
+    /// Shorter prefixes are not recorded: they are computed in a few steps.
+    const TOKENS_MIN: u32 = 1024;
+
+    /// Memory is allocated for so many tokens.
+    pub(super) fn allocate(&mut self, tokens: f64) {
+        self.allocated += tokens;
+    }
+
+    /// These `tokens` of a prompt are freed, while so many others are `in_use`.
+    pub(super) fn add(&mut self, prompt: &Beginning, tokens: Range<u32>, in_use: f64) {
+        for fingerprint in Self::lengths(tokens).filter_map(|length| prompt.prefix(length)) {
+            self.places.resize(Self::PLACES, Prefix::default());
+            self.places[place(fingerprint)] = Prefix { fingerprint, allocated: self.allocated, in_use };
+        }
+    }
+
+    /// Age of the last of these `tokens` of a prompt; `None`: it is not known.
+    pub(super) fn age(&self, prompt: &Beginning, tokens: Range<u32>) -> Option<f64> {
+        let prefix = self.get(prompt, Self::lengths(tokens).next()?)?;
+        Some(prefix.in_use + self.allocated - prefix.allocated)
+    }
+
+    /// Length of a prefix that was freed, and ends in these `tokens`, beyond half of the last. Also the tokens that
+    /// were allocated since.
+    pub(super) fn find(&self, prompt: &Beginning, tokens: Range<u32>) -> Option<(u32, f64)> {
+        let found = |length| Some((length, self.allocated - self.get(prompt, length)?.allocated));
+        Self::lengths(tokens).take(2).find_map(found)
+    }
+
+    /// Leading tokens of a prompt that are still cached, if these `tokens` were freed, and those before them are in use.
+    /// `left`: tokens of a prompt that are left at an age. What is not known counts as cached.
+    pub(super) fn kept(&self, prompt: &Beginning, tokens: Range<u32>, left: impl Fn(f64) -> f64) -> u32 {
+        let Range { start: in_use, end: mut most } = tokens;
+        for length in Self::lengths(tokens) {
+            let Some(age) = self.age(prompt, in_use..length) else { break };
+            let kept = in_use.saturating_add(left(age) as u32);
+            if kept >= length {
+                return most.min(kept);
+            }
+            most = Self::lengths(in_use..length - 1).next().unwrap_or(kept);
+        }
+        most
+    }
+
+    fn get(&self, prompt: &Beginning, length: u32) -> Option<&Prefix> {
+        let fingerprint = prompt.prefix(length)?;
+        self.places.get(place(fingerprint)).filter(|prefix| prefix.fingerprint == fingerprint)
+    }
+
+    /// The lengths with two significant bits that end in these tokens, the longest first.
+    fn lengths(tokens: Range<u32>) -> impl Iterator<Item = u32> {
+        let round_down = |length: u32| {
+            let low_bits = length.checked_ilog2()?.saturating_sub(1);
+            Some(length >> low_bits << low_bits)
+        };
+        let least = Self::TOKENS_MIN.max(tokens.start.saturating_add(1));
+        successors(round_down(tokens.end), move |last| round_down(last - 1)).take_while(move |length| *length >= least)
+    }
+}
+
+fn place(fingerprint: u64) -> usize {
+    (fingerprint % Freed::PLACES as u64) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MEMORY: f64 = 50_000.0;
+
+    /// A system prompt of 4,096 tokens, and a document up to token 12,800.
+    fn prompt(document: u64) -> Beginning {
+        Beginning::new(0, 64, (1..=200).map(|chunk| if chunk > 64 { 300 * document + chunk } else { chunk }).collect())
+    }
+
+    fn kept(freed: &Freed, document: u64, in_use: u32) -> u32 {
+        freed.kept(&prompt(document), in_use..12_800, |age| MEMORY - age)
+    }
+
+    #[test]
+    fn a_prompt_is_evicted_from_its_end_once_the_memory_has_filled() {
+        let mut freed = Freed::default();
+        assert_eq!(kept(&freed, 1, 0), 12_800, "another router may have sent it");
+        freed.add(&prompt(1), 0..12_800, 7_200.0);
+        let mut after = |tokens| {
+            freed.allocate(tokens);
+            kept(&freed, 1, 0)
+        };
+        assert_eq!([30_000.0, 300.0, 4_000.0, 8_000.0, 9_000.0].map(&mut after), [12_800, 12_500, 8_192, 500, 0]);
+        assert_eq!(kept(&freed, 1, 4_096), 4_096, "what is in use stays");
+    }
+
+    #[test]
+    fn a_beginning_that_was_used_later_outlasts_the_rest() {
+        let mut freed = Freed::default();
+        freed.add(&prompt(1), 0..12_800, 0.0);
+        freed.allocate(MEMORY);
+        freed.add(&prompt(2), 0..12_800, 0.0);
+        assert_eq!([kept(&freed, 1, 0), kept(&freed, 2, 0)], [4_096, 12_800]);
+    }
+}
