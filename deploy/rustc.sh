@@ -20,8 +20,8 @@ weft | weft-*) version= ;;
     ;;
 esac
 case $CARGO_PKG_NAME in
-weft-router | weft-engines | weft-prompts | weft-policy | weft-tokens | weft-types | tokio | hyper | http | httparse | bytes | mio | \
-    arc-swap | atomic-waker | futures-util | prometheus | want) kind=profiled code=linker-plugin-lto ;;
+weft-router | weft-engines | weft-prompts | weft-policy | weft-tokens | weft-types | weft-allocator | tokio | hyper | http | \
+    httparse | bytes | mio | arc-swap | atomic-waker | futures-util | prometheus | want) kind=profiled code=linker-plugin-lto ;;
 *) kind=$CARGO_PKG_NAME code=embed-bitcode=no ;;
 esac
 # Elsewhere, Rust's default linker is not lld, which is the one that can optimise. There, all crates are optimised together.

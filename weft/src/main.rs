@@ -14,8 +14,8 @@ use std::process::ExitCode;
 use std::thread::available_parallelism;
 
 use clap::{CommandFactory, FromArgMatches};
-use mimalloc::MiMalloc;
 use tokio::runtime::{Builder, Runtime};
+use weft_allocator::Allocator;
 use weft_command::run::{ended, run};
 // The commands use these as `crate::table` and so on.
 use weft_command::{fault, http, output, table, up};
@@ -24,7 +24,7 @@ use crate::cli::{Cli, Command};
 
 /// Requests allocate and free kilobytes of memory all the time.
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     output::guarded(|| {

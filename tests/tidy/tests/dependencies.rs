@@ -68,6 +68,7 @@ const LADDER: &[(&str, &[&str])] = &[
             "weft-service",
         ],
     ),
+    ("weft-allocator", &[]),
     ("weft-engine-model", &[]),
     ("weft-engine-sim", &["weft-engine-model", "weft-node-client", "weft-tokens", "weft-service"]),
     (

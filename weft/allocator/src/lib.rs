@@ -1,0 +1,133 @@
+//! The allocator of the program `weft`: mimalloc, but a thread first takes the blocks that it has freed last.
+//!
+//! Those are still in its processor's cache. mimalloc hands a freed block out again only after all others of its page
+//! (docs/adr/0015).
+//!
+//! # Invariants
+//! - every block comes from mimalloc, with the size of its class if it has one, so any thread may keep it or give it back;
+//! - a thread keeps at most 4 MiB, and nothing once it has ended.
+//!
+//! # Absent on purpose
+//! - locks and atomics: threads share nothing here.
+
+#![expect(unsafe_code, reason = "an allocator")]
+
+mod class;
+mod kept;
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::ptr::NonNull;
+
+use mimalloc::MiMalloc;
+
+use crate::class::Class;
+use crate::kept::Kept;
+
+/// For `#[global_allocator]`.
+#[derive(Clone, Copy, Debug)]
+pub struct Allocator;
+
+thread_local! {
+    /// Rust registers its destructor without the global allocator.
+    static KEPT: Kept = const { Kept::new() };
+}
+
+/// The layout with which a block for this one is taken from mimalloc. A block without a class is aligned as one with a class,
+/// too, since it may shrink into one.
+fn padded(layout: Layout) -> Layout {
+    Class::of(layout).map_or_else(|| layout.align_to(Class::ALIGN).unwrap_or(layout), Class::layout)
+}
+
+// SAFETY: blocks are mimalloc's, and at least as large and as aligned as was asked for. One that is kept is not in use, and
+// is handed out once. Nothing here panics or allocates.
+unsafe impl GlobalAlloc for Allocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let kept = Class::of(layout).and_then(|class| KEPT.try_with(|kept| kept.take(class)).ok().flatten());
+        // SAFETY: the caller's size is not zero, and so neither is the padded one.
+        kept.map_or_else(|| unsafe { MiMalloc.alloc(padded(layout)) }, NonNull::as_ptr)
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as in `alloc`.
+        unsafe { MiMalloc.alloc_zeroed(padded(layout)) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the caller gives up a block that was allocated here with this layout, and so with that of its class.
+        let keep = |(class, block)| KEPT.try_with(|kept| unsafe { kept.put(class, block) }).is_ok();
+        if !Class::of(layout).zip(NonNull::new(block)).is_some_and(keep) {
+            // SAFETY: the same, and it was not kept.
+            unsafe { MiMalloc.dealloc(block, padded(layout)) }
+        }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller's new size is valid for this alignment.
+        let new = padded(unsafe { Layout::from_size_align_unchecked(size, layout.align()) });
+        // SAFETY: mimalloc allocated the block with the padded layout. Padding gives both the same alignment.
+        unsafe { MiMalloc.realloc(block, padded(layout), new.size()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    #[global_allocator]
+    static ALLOCATOR: Allocator = Allocator;
+
+    #[test]
+    fn the_block_that_was_freed_last_is_used_next() {
+        for bytes in [1, 100, 4_000, 60_000] {
+            let [first, second] = [(); 2].map(|()| Vec::<u8>::with_capacity(bytes));
+            let places = [second.as_ptr(), first.as_ptr()];
+            drop((first, second));
+            let again = [(); 2].map(|()| Vec::<u8>::with_capacity(bytes));
+            assert_eq!(again.each_ref().map(Vec::as_ptr), places, "{bytes}");
+        }
+    }
+
+    /// Blocks grow and shrink across classes, and half of them are freed by another thread, which allocates, too.
+    #[test]
+    fn no_block_is_handed_out_twice_or_too_small() {
+        let is_whole = |(mark, block): &(u8, Vec<u8>)| *block == vec![*mark; block.len()];
+        let (sender, receiver) = mpsc::sync_channel(8);
+        let other = thread::spawn(move || receiver.iter().all(|block| is_whole(&block)));
+        let mut dice = StdRng::seed_from_u64(1);
+        let mut blocks = vec![(0, Vec::new()); 200];
+        for _ in 0..20_000 {
+            let slot = &mut blocks[dice.random_range(0..200)];
+            assert!(is_whole(slot));
+            let bytes = 2_f64.powf(dice.random_range(0.0..18.0)) as usize;
+            let mark = dice.random();
+            match dice.random_range(0..3) {
+                0 => *slot = (mark, vec![mark; bytes]),
+                1 => sender.send(std::mem::replace(slot, (mark, vec![mark; bytes]))).unwrap(),
+                _ => {
+                    slot.1.resize(bytes, slot.0);
+                    slot.1.shrink_to_fit();
+                }
+            }
+        }
+        drop(sender);
+        assert!(other.join().unwrap());
+    }
+
+    #[test]
+    fn a_thread_may_allocate_while_it_ends() {
+        struct Late;
+        impl Drop for Late {
+            fn drop(&mut self) {
+                assert_eq!(std::hint::black_box(vec![7_u8; 100])[99], 7);
+            }
+        }
+        thread_local!(static LATE: Late = const { Late });
+        thread::spawn(|| LATE.with(|_| drop(vec![1_u8; 100]))).join().unwrap();
+    }
+}
