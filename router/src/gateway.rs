@@ -121,28 +121,17 @@ impl Gateway {
     pub(crate) async fn serve(&self, head: &mut request::Parts, body: Incoming) -> Response<Watched> {
         let id = request_id::new();
         let mut line = LogLine::begin(&id, head);
-        let answer = self.respond(id, head, body, &mut line).await;
-        Watched::of(answer, line)
-    }
-
-    async fn respond(
-        &self,
-        id: RequestId,
-        head: &mut request::Parts,
-        body: Incoming,
-        line: &mut Option<Box<LogLine>>,
-    ) -> Response<Body> {
         let origin = self.cors.origin(&head.headers);
         // Browsers send no API key with a preflight request, so it is answered before keys are checked.
         if let (Some(origin), Some(mut answer)) = (&origin, cors::preflight(head)) {
             cors::show(answer.headers_mut(), origin.clone());
-            return answer::ours(answer);
+            return Watched::of(answer::ours(answer), line);
         }
         let api = Api::of(head.uri.path());
         let label = HeaderValue::from_str(&id).expect("hexadecimal digits are visible ASCII");
         let answered = match self.let_in(&head.method, head.uri.path(), &head.headers, None) {
             Ok(LetIn::Answered(answer)) => Ok(answer::ours(answer)),
-            Ok(LetIn::ForEngine(mut visit)) => match self.forward(&mut visit, id, head, body, line).await {
+            Ok(LetIn::ForEngine(mut visit)) => match self.forward(&mut visit, id, head, body, &mut line).await {
                 Ok(routed) => Ok(self.pass_on(routed, api, visit.exchange)),
                 Err(refusal) => {
                     visit.exchange.outcome = refusal.outcome();
@@ -164,7 +153,7 @@ impl Gateway {
         if let Some(origin) = origin {
             cors::show(answer.headers_mut(), origin);
         }
-        answer
+        Watched::of(answer, line)
     }
 
     /// Routes a request, up to the first bytes of an engine's answer or until this router no longer waits for it.

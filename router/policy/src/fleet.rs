@@ -41,7 +41,8 @@ pub struct Fleet {
     policy: Policy,
     priors: Priors,
     endpoints: ByName<Endpoint>,
-    requests: BTreeMap<Ticket, Routed>,
+    /// Boxed, since the map moves its entries.
+    requests: BTreeMap<Ticket, Box<Routed>>,
     next_ticket: u64,
     links: Links,
     other_routers: OtherRouters,

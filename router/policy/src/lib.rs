@@ -41,10 +41,10 @@
 //! - `full`: a wait for room lasts a part of an answer, and those behind it wait, too. And a prompt that is computed where
 //!   memory is short evicts what sessions there will need again. *Fill* is the tokens of all requests at k, those of a
 //!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, the term is
-//!   0 until an endpoint was full, or has evicted a prompt.
-//!   Once k is full, each new token evicts one, however many wait: if fill counted
-//!   beyond 1, sessions would move between overloaded endpoints. *Twice* is the share of k's memory that a prefix would take
-//!   which is in use elsewhere, but not at k. Even if k has it cached, that memory is lost to others during the answer.
+//!   0 until an endpoint was full, or has evicted a prompt. Once k is full, each new token evicts one, however many wait: if
+//!   fill counted beyond 1, sessions would move between overloaded endpoints. *Twice* is the share of k's memory that a
+//!   prefix would take which is in use elsewhere, but not at k. Even if k has it cached, that memory is lost to others
+//!   during the answer.
 //! - `shared`: a prefix that many requests have is computed once at k for all that follow, so the first does not bear
 //!   the whole cost. Otherwise, an endpoint that lacks a long system prompt would get nothing. The fuller k is, the
 //!   fewer *followers* count.

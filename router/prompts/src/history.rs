@@ -7,9 +7,8 @@
 //! (`endpoint/kept.rs`), and the policy works out which are left. The history needs no tokenizer, and no messages except to
 //! other routers. Each tenant has its own chunks.
 //!
-//! Chunks are stored in [runs](run), of which two generations limit the number. A run goes into the young one when it is
-//! sent. When that is full, it becomes the old one, and the previous old one is dropped, with all that was not sent again
-//! since.
+//! Chunks are stored in runs of a few (`history/run.rs`), in two generations. A run goes into the young one when it is sent.
+//! When that is full, it becomes the old one, and the previous old one is dropped, with all that was not sent again since.
 //!
 //! An endpoint that was sent a chunk was sent all chunks before it. So a binary search over every eighth chunk finds how much
 //! of a prompt an endpoint was sent, and only the runs that are new to it are written. Both save accesses to memory that is

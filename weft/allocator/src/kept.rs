@@ -8,48 +8,53 @@ use mimalloc::MiMalloc;
 
 use crate::class::Class;
 
-/// A block that is kept; it begins with the link to the next one.
-type Link = Option<NonNull<u8>>;
-
 /// A stack of blocks for each class.
-pub(crate) struct Kept {
-    tops: [Cell<Link>; Class::COUNT],
-    bytes: Cell<usize>,
+pub(crate) struct Kept([Cell<Stack>; Class::COUNT]);
+
+#[derive(Clone, Copy)]
+struct Stack {
+    /// Each block begins with the address of the next one.
+    top: Option<NonNull<u8>>,
+    len: usize,
 }
 
 impl Kept {
-    /// Beyond this, all blocks are given back. More would not be in a processor's cache anyway.
-    const BYTES_MAX: usize = 4 << 20;
+    /// Most blocks of a class, and their most bytes. More would not be in a processor's cache anyway.
+    const BLOCKS_MAX: usize = 64;
+    const BYTES_MAX: usize = 1 << 20;
 
     pub(crate) const fn new() -> Self {
-        Self { tops: [const { Cell::new(None) }; Class::COUNT], bytes: Cell::new(0) }
+        Self([const { Cell::new(Stack { top: None, len: 0 }) }; Class::COUNT])
     }
 
     /// The block of this class that was put last.
-    pub(crate) fn take(&self, class: Class) -> Link {
-        let top = &self.tops[class.index()];
-        let block = top.get()?;
-        // SAFETY: `put` has written a link there, and nobody else has the block.
-        top.set(unsafe { block.cast().read() });
-        self.bytes.set(self.bytes.get() - class.layout().size());
-        Some(block)
+    pub(crate) fn take(&self, class: Class) -> Option<NonNull<u8>> {
+        let stack = &self.0[class.index()];
+        let Stack { top, len } = stack.get();
+        // SAFETY: `put` has written the next address there, and nobody else has the block.
+        stack.set(Stack { top: unsafe { top?.cast().read() }, len: len - 1 });
+        top
     }
 
+    /// Keeps a block if there is room. Returns whether there was.
+    ///
     /// # Safety
     /// mimalloc has allocated the block with the layout of this class, and nobody else uses it any more.
-    pub(crate) unsafe fn put(&self, class: Class, block: NonNull<u8>) {
-        let bytes = class.layout().size();
-        if self.bytes.get() + bytes > Self::BYTES_MAX {
-            self.give_back();
+    pub(crate) unsafe fn put(&self, class: Class, block: NonNull<u8>) -> bool {
+        let stack = &self.0[class.index()];
+        let Stack { top, len } = stack.get();
+        let has_room = len < Self::BLOCKS_MAX && (len + 1) * class.layout().size() <= Self::BYTES_MAX;
+        if has_room {
+            // SAFETY: the block is ours, and every class is large and aligned enough for an address.
+            unsafe { block.cast().write(top) };
+            stack.set(Stack { top: Some(block), len: len + 1 });
         }
-        let top = &self.tops[class.index()];
-        // SAFETY: the block is ours, and every class is large and aligned enough for a link.
-        unsafe { block.cast().write(top.replace(Some(block))) };
-        self.bytes.set(self.bytes.get() + bytes);
+        has_room
     }
+}
 
-    #[cold]
-    fn give_back(&self) {
+impl Drop for Kept {
+    fn drop(&mut self) {
         for class in Class::all() {
             while let Some(block) = self.take(class) {
                 // SAFETY: see `put`.
@@ -59,27 +64,17 @@ impl Kept {
     }
 }
 
-impl Drop for Kept {
-    fn drop(&mut self) {
-        self.give_back();
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::iter::from_fn;
-
     use super::*;
 
     #[test]
-    fn a_thread_that_only_frees_keeps_no_more_than_its_limit() {
+    fn a_thread_that_only_frees_keeps_less_than_20_mib() {
         let kept = Kept::new();
-        let class = Class::all().last().unwrap();
-        for _ in 0..100 {
-            // SAFETY: the layout is not empty, and the block is new.
-            unsafe { kept.put(class, NonNull::new(MiMalloc.alloc(class.layout())).unwrap()) };
-        }
-        let bytes = from_fn(|| kept.take(class)).count() * class.layout().size();
-        assert!((1..=Kept::BYTES_MAX).contains(&bytes), "{bytes}");
+        // SAFETY: no layout is empty, and each block is new.
+        let put = |class: Class| unsafe { kept.put(class, NonNull::new(MiMalloc.alloc(class.layout())).unwrap()) };
+        let bytes = |class: Class| (0..1000).take_while(|_| put(class)).count() * class.layout().size();
+        let bytes: usize = Class::all().map(bytes).sum();
+        assert!((1..20 << 20).contains(&bytes), "{bytes}");
     }
 }

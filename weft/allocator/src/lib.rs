@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //! - every block comes from mimalloc, with the size of its class if it has one, so any thread may keep it or give it back;
-//! - a thread keeps at most 4 MiB, and nothing once it has ended.
+//! - a thread keeps less than 20 MiB, and nothing once it has ended.
 //!
 //! # Absent on purpose
 //! - locks and atomics: threads share nothing here.
@@ -54,7 +54,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the caller gives up a block that was allocated here with this layout, and so with that of its class.
-        let keep = |(class, block)| KEPT.try_with(|kept| unsafe { kept.put(class, block) }).is_ok();
+        let keep = |(class, block)| KEPT.try_with(|kept| unsafe { kept.put(class, block) }) == Ok(true);
         if !Class::of(layout).zip(NonNull::new(block)).is_some_and(keep) {
             // SAFETY: the same, and it was not kept.
             unsafe { MiMalloc.dealloc(block, padded(layout)) }

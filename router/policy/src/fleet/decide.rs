@@ -320,7 +320,7 @@ impl Fleet {
             prefill: None,
             probe,
         };
-        self.requests.insert(ticket, routed);
+        self.requests.insert(ticket, Box::new(routed));
         ticket
     }
 }
