@@ -94,7 +94,7 @@ struct Routed {
     /// Measurement from its first token, if the endpoint's speed is learnt only when the request ends: until then, the
     /// engine may report how many tokens it computed.
     prefill: Option<Prefill>,
-    /// What it shows of the size of the endpoint's memory.
+    /// What it shows of the size of the endpoint's cache.
     probe: Option<Probe>,
 }
 

@@ -1,4 +1,4 @@
-//! The size of an engine's KV memory, if the engine does not tell it.
+//! The size of an engine's cache. Not all engines tell that of their KV memory, and some keep more than that, elsewhere.
 //!
 //! A prompt that comes again shows whether it was kept: by the engine's count of cached tokens, or by how soon its first
 //! token comes. The size is between the greatest [age](super::freed) at which one was kept, and the least age beyond that at
@@ -37,6 +37,11 @@ impl CacheSize {
     pub(super) fn tokens(&self, all: &Self) -> Option<f64> {
         let Self { least, most } = if self.most < all.most && self.least > 0.0 { self } else { all };
         (*least > 0.0 && most.is_finite()).then(|| (least * most).sqrt())
+    }
+
+    /// Whether more than so many tokens were kept.
+    pub(super) fn exceeds(&self, tokens: f64) -> bool {
+        self.least > tokens
     }
 
     pub(super) fn learn(&mut self, probe: &Probe) {

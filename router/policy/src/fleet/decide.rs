@@ -214,7 +214,8 @@ impl Fleet {
                 endpoint.prefill = snapshot.rates.prefill;
                 let memory_tokens = endpoint.memory_tokens(snapshot.candidate, &cache_size);
                 endpoint.room.set_memory(memory_tokens);
-                snapshot.device_tokens = endpoint.device_tokens(ask, snapshot.candidate, snapshot.shared_tokens);
+                snapshot.device_tokens =
+                    endpoint.cached_tokens(ask, snapshot.candidate, snapshot.shared_tokens, &cache_size);
                 snapshot.keeps = endpoint.waiting.keeps(memory_tokens);
                 snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, &seen);
                 if !ask.streamed {

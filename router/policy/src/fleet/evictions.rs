@@ -16,17 +16,26 @@ impl Endpoint {
         }
     }
 
-    /// Leading tokens of the prompt in its device memory. `shared_tokens`: those that a request there has, too.
-    pub(super) fn device_tokens(&self, ask: &Ask, candidate: &Candidate<'_>, shared_tokens: u32) -> u32 {
-        let Some(memory) = self.room.memory_tokens().filter(|_| !candidate.reported) else {
-            return candidate.device_tokens;
+    /// Leading tokens of the prompt that it has cached. `shared_tokens`: those that a request there has, too.
+    pub(super) fn cached_tokens(
+        &self,
+        ask: &Ask,
+        candidate: &Candidate<'_>,
+        shared_tokens: u32,
+        all: &CacheSize,
+    ) -> u32 {
+        // An engine may keep more than its device holds, such as in host memory.
+        let size = match self.room.memory_tokens() {
+            Some(memory) if all.exceeds(memory) => self.cache_size.tokens(all).map(|tokens| tokens.max(memory)),
+            memory => memory,
         };
+        let Some(size) = size.filter(|_| is_alone(candidate)) else { return candidate.device_tokens };
         // The answers that run are added to the allocated tokens when they end.
-        let left = |age| (memory - age - self.generated_tokens()) / self.scale.of(1.0);
+        let left = |age| (size - age - self.generated_tokens()) / self.scale.of(1.0);
         self.freed.kept(&ask.beginning, shared_tokens..candidate.device_tokens, left)
     }
 
-    /// What a request that is sent there can show of the size of its memory, if that has to be learnt.
+    /// What a request that is sent there can show of the size of its cache.
     pub(super) fn probe(
         &self,
         ask: &Ask,
@@ -34,7 +43,7 @@ impl Endpoint {
         shared_tokens: u32,
         priors: &Priors,
     ) -> Option<Probe> {
-        if candidate.reported || candidate.memory_tokens > 0 || !priors.learn {
+        if !is_alone(candidate) || !priors.learn {
             return None;
         }
         let freed = shared_tokens..candidate.device_tokens;
@@ -44,4 +53,9 @@ impl Endpoint {
         let seconds = computed_tokens.map(|tokens| self.prefill.seconds_for(priors.work(ask.tokens, tokens)));
         Probe::new(size, computed_tokens, seconds, self.step_seconds())
     }
+}
+
+/// Whether an engine has neither reports nor a node. If there is a node, a guess stands for its tiers, too.
+fn is_alone(candidate: &Candidate<'_>) -> bool {
+    !candidate.reported && candidate.tier_tokens == 0
 }

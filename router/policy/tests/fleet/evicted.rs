@@ -65,3 +65,13 @@ fn the_size_of_the_memory_is_learnt_from_counts_or_from_first_tokens() {
         assert_eq!(router.again_after(30, 6, 10, tells), DOCUMENT, "the last one was kept after all");
     }
 }
+
+#[test]
+fn an_engine_that_keeps_prompts_in_host_memory_does_not_lose_its_sessions() {
+    let mut router = Router::new(false, 20_000);
+    assert_eq!(router.again_after(0, 6, 10, true), 0, "nothing has shown that yet");
+    assert_eq!(router.again_after(10, 30, 10, true), DOCUMENT);
+    let mut router = Router::new(false, 20_000);
+    router.endpoint.tier_tokens = 1_000_000;
+    assert_eq!(router.again_after(0, 6, 10, true), DOCUMENT, "its node has them");
+}
