@@ -10,7 +10,7 @@ pub(crate) struct Class(usize);
 impl Class {
     /// The largest has 128 KiB: twice the buffer of an HTTP connection.
     pub(crate) const COUNT: usize = 48;
-    /// Alignment of all blocks, in bytes: that of every primitive type.
+    /// Alignment of all blocks, in bytes: what `mi_malloc` gives those of this size or more (`MI_MAX_ALIGN_SIZE`).
     pub(crate) const ALIGN: usize = 16;
 
     /// The smallest class for this layout; `None`: it is too large, or needs more alignment.
@@ -30,11 +30,10 @@ impl Class {
         self.0
     }
 
-    pub(crate) fn layout(self) -> Layout {
+    /// Size of its blocks, in bytes.
+    pub(crate) fn size(self) -> usize {
         let doublings = (self.0 / 4).saturating_sub(1);
-        let size = (self.0 - 4 * doublings + 1) << (4 + doublings);
-        // SAFETY: the alignment is a power of two, and the size at most 128 KiB.
-        unsafe { Layout::from_size_align_unchecked(size, Self::ALIGN) }
+        (self.0 - 4 * doublings + 1) << (4 + doublings)
     }
 }
 
@@ -46,7 +45,7 @@ mod tests {
     fn each_size_has_the_smallest_class_that_holds_it() {
         let of = |size, align| Class::of(Layout::from_size_align(size, align).unwrap());
         for size in 1..=128 << 10 {
-            assert_eq!(of(size, 8), Class::all().find(|class| class.layout().size() >= size), "{size}");
+            assert_eq!(of(size, 8), Class::all().find(|class| class.size() >= size), "{size}");
         }
         assert_eq!([of((128 << 10) + 1, 1), of(isize::MAX as usize, 1), of(64, 32)], [None; 3]);
     }

@@ -1,10 +1,9 @@
 //! The freed blocks that one thread keeps.
 
-use std::alloc::GlobalAlloc;
 use std::cell::Cell;
 use std::ptr::NonNull;
 
-use mimalloc::MiMalloc;
+use libmimalloc_sys::mi_free;
 
 use crate::class::Class;
 
@@ -39,11 +38,11 @@ impl Kept {
     /// Keeps a block if there is room. Returns whether there was.
     ///
     /// # Safety
-    /// mimalloc has allocated the block with the layout of this class, and nobody else uses it any more.
+    /// `mi_malloc` has allocated the block with the size of this class, and nobody else uses it any more.
     pub(crate) unsafe fn put(&self, class: Class, block: NonNull<u8>) -> bool {
         let stack = &self.0[class.index()];
         let Stack { top, len } = stack.get();
-        let has_room = len < Self::BLOCKS_MAX && (len + 1) * class.layout().size() <= Self::BYTES_MAX;
+        let has_room = len < Self::BLOCKS_MAX && (len + 1) * class.size() <= Self::BYTES_MAX;
         if has_room {
             // SAFETY: the block is ours, and every class is large and aligned enough for an address.
             unsafe { block.cast().write(top) };
@@ -58,7 +57,7 @@ impl Drop for Kept {
         for class in Class::all() {
             while let Some(block) = self.take(class) {
                 // SAFETY: see `put`.
-                unsafe { MiMalloc.dealloc(block.as_ptr(), class.layout()) };
+                unsafe { mi_free(block.as_ptr().cast()) };
             }
         }
     }
@@ -66,14 +65,16 @@ impl Drop for Kept {
 
 #[cfg(test)]
 mod tests {
+    use libmimalloc_sys::mi_malloc;
+
     use super::*;
 
     #[test]
     fn a_thread_that_only_frees_keeps_less_than_20_mib() {
         let kept = Kept::new();
-        // SAFETY: no layout is empty, and each block is new.
-        let put = |class: Class| unsafe { kept.put(class, NonNull::new(MiMalloc.alloc(class.layout())).unwrap()) };
-        let bytes = |class: Class| (0..1000).take_while(|_| put(class)).count() * class.layout().size();
+        // SAFETY: each block is new, and has the size of its class.
+        let put = |class: Class| unsafe { kept.put(class, NonNull::new(mi_malloc(class.size()).cast()).unwrap()) };
+        let bytes = |class: Class| (0..1000).take_while(|_| put(class)).count() * class.size();
         let bytes: usize = Class::all().map(bytes).sum();
         assert!((1..20 << 20).contains(&bytes), "{bytes}");
     }

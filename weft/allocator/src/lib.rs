@@ -18,7 +18,9 @@ mod kept;
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::NonNull;
 
-use mimalloc::MiMalloc;
+use libmimalloc_sys::{
+    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+};
 
 use crate::class::Class;
 use crate::kept::Kept;
@@ -32,10 +34,10 @@ thread_local! {
     static KEPT: Kept = const { Kept::new() };
 }
 
-/// The layout with which a block for this one is taken from mimalloc. A block without a class is aligned as one with a class,
-/// too, since it may shrink into one.
-fn padded(layout: Layout) -> Layout {
-    Class::of(layout).map_or_else(|| layout.align_to(Class::ALIGN).unwrap_or(layout), Class::layout)
+/// The size to ask `mi_malloc` for; `None`: its blocks are not aligned enough. mimalloc's functions for aligned blocks would
+/// add to the size, which takes the next class, and a quarter more memory.
+fn plain_size(layout: Layout) -> Option<usize> {
+    (layout.align() <= Class::ALIGN).then(|| Class::of(layout).map_or(layout.size(), Class::size))
 }
 
 // SAFETY: blocks are mimalloc's, and at least as large and as aligned as was asked for. One that is kept is not in use, and
@@ -43,29 +45,38 @@ fn padded(layout: Layout) -> Layout {
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let kept = Class::of(layout).and_then(|class| KEPT.try_with(|kept| kept.take(class)).ok().flatten());
-        // SAFETY: the caller's size is not zero, and so neither is the padded one.
-        kept.map_or_else(|| unsafe { MiMalloc.alloc(padded(layout)) }, NonNull::as_ptr)
+        // SAFETY: these take any size, and any power of two as alignment.
+        let new = || unsafe {
+            plain_size(layout).map_or_else(|| mi_malloc_aligned(layout.size(), layout.align()), |size| mi_malloc(size))
+        };
+        kept.map_or_else(|| new().cast(), NonNull::as_ptr)
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as in `alloc`.
-        unsafe { MiMalloc.alloc_zeroed(padded(layout)) }
+        let block = unsafe {
+            plain_size(layout).map_or_else(|| mi_zalloc_aligned(layout.size(), layout.align()), |size| mi_zalloc(size))
+        };
+        block.cast()
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the caller gives up a block that was allocated here with this layout, and so with that of its class.
+        // SAFETY: the caller gives up a block that was allocated here with this layout, and so with the size of its class.
         let keep = |(class, block)| KEPT.try_with(|kept| unsafe { kept.put(class, block) }) == Ok(true);
         if !Class::of(layout).zip(NonNull::new(block)).is_some_and(keep) {
             // SAFETY: the same, and it was not kept.
-            unsafe { MiMalloc.dealloc(block, padded(layout)) }
+            unsafe { mi_free(block.cast()) }
         }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller's new size is valid for this alignment.
-        let new = padded(unsafe { Layout::from_size_align_unchecked(size, layout.align()) });
-        // SAFETY: mimalloc allocated the block with the padded layout. Padding gives both the same alignment.
-        unsafe { MiMalloc.realloc(block, padded(layout), new.size()) }
+        // SAFETY: the block is mimalloc's, and the caller's new size is valid for this alignment.
+        unsafe {
+            match plain_size(Layout::from_size_align_unchecked(size, layout.align())) {
+                Some(size) => mi_realloc(block.cast(), size).cast(),
+                None => mi_realloc_aligned(block.cast(), size, layout.align()).cast(),
+            }
+        }
     }
 }
 
@@ -90,6 +101,22 @@ mod tests {
             drop((first, second));
             let again = [(); 2].map(|()| Vec::<u8>::with_capacity(bytes));
             assert_eq!(again.each_ref().map(Vec::as_ptr), places, "{bytes}");
+        }
+    }
+
+    #[test]
+    fn blocks_are_aligned_as_asked_for() {
+        for (size, align) in (0..20).flat_map(|bits| [1, 16, 32, 4096].map(|align| (3 << bits, align))) {
+            let [layout, grown] = [size, 2 * size].map(|size| Layout::from_size_align(size, align).unwrap());
+            // SAFETY: no size is zero, and each block is freed once, with its layout.
+            unsafe {
+                for block in [Allocator.alloc(layout), Allocator.alloc_zeroed(layout)] {
+                    assert!(block.addr().is_multiple_of(align.max(Class::ALIGN)), "{layout:?}");
+                    let block = Allocator.realloc(block, layout, grown.size());
+                    assert!(block.addr().is_multiple_of(align.max(Class::ALIGN)), "{grown:?}");
+                    Allocator.dealloc(block, grown);
+                }
+            }
         }
     }
 
