@@ -3,6 +3,7 @@
 mod answers;
 mod health;
 mod kept;
+mod limits;
 mod prefill_role;
 mod reply;
 mod silence;
@@ -10,7 +11,7 @@ mod silence;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -28,6 +29,7 @@ pub use self::answers::Answers;
 use self::health::Health;
 pub use self::health::{Change, Probe, State};
 pub use self::kept::KeptShare;
+pub use self::limits::Limits;
 pub use self::prefill_role::PrefillRole;
 pub use self::reply::Reply;
 use crate::tls::{Stream, Trust};
@@ -87,8 +89,8 @@ pub struct Endpoint {
     number: AtomicU16,
     /// What [`Endpoint::is_vllm`] returns.
     program: Mutex<Option<bool>>,
-    /// Tokens that fit into its KV memory; 0: it does not say so; [`Endpoint::UNREAD`]: it was not asked yet.
-    memory_tokens: AtomicU64,
+    /// What it has room for.
+    pub limits: Limits,
     /// Notified at each probe that the endpoint leaves unanswered while it hangs.
     silent: Notify,
     /// How many answers it gave, by status.
@@ -117,7 +119,6 @@ impl Endpoint {
     /// Interval at which the kernel checks a connection on which nothing comes, so that it ends if the engine's host was
     /// restarted meanwhile. This also keeps it open in firewalls, which forget idle connections after minutes.
     const CHECK_EVERY: Duration = Duration::from_secs(15);
-    const UNREAD: u64 = u64::MAX;
     /// Longest wait for the TLS handshake, which a busy engine answers as late as anything else. Probes find one that
     /// hangs before that.
     const HANDSHAKE_WITHIN: Duration = Duration::from_secs(60);
@@ -172,7 +173,7 @@ impl Endpoint {
             kept: KeptShare::default(),
             number: AtomicU16::new(new_number()),
             program: Mutex::default(),
-            memory_tokens: AtomicU64::new(Self::UNREAD),
+            limits: Limits::default(),
             silent: Notify::new(),
             answers: Answers::default(),
             errors: OnceAMinute::default(),
@@ -290,21 +291,6 @@ impl Endpoint {
     /// Records which program the engine is, such as `vllm` or `sglang`.
     pub(crate) fn set_program(&self, program: &str) {
         *self.program.lock() = Some(program == "vllm");
-    }
-
-    /// Tokens that fit into the engine's KV memory; 0 if that is unknown.
-    pub fn memory_tokens(&self) -> u64 {
-        Some(self.memory_tokens.load(Ordering::Relaxed)).filter(|tokens| *tokens != Self::UNREAD).unwrap_or(0)
-    }
-
-    /// Whether the engine has yet to say how large its KV memory is.
-    pub(crate) fn has_unread_memory(&self) -> bool {
-        self.memory_tokens.load(Ordering::Relaxed) == Self::UNREAD
-    }
-
-    /// Records how many tokens fit into the engine's KV memory; 0: it does not say so.
-    pub(crate) fn set_memory(&self, tokens: u64) {
-        self.memory_tokens.store(tokens, Ordering::Relaxed);
     }
 
     /// Number of the data-parallel rank, if there are several behind the URL.

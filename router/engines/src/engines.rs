@@ -12,7 +12,7 @@
 
 mod ask;
 mod engine;
-mod memory;
+mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -26,9 +26,10 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{info, warn};
+use weft_policy::Places;
 use weft_types::{EndpointId, EndpointSpec, Incarnation, Roster};
 
-use self::ask::{Answered, ask};
+use self::ask::{Answered, ask, ask_gauges};
 pub use self::engine::Engine;
 use crate::discovery::{FoundEngine, Sources};
 use crate::endpoint::{Endpoint, place, trimmed};
@@ -97,6 +98,9 @@ impl Engines {
         let places = Arc::new(Semaphore::new(Self::ASKED_MAX));
         let mut ticks = interval(Self::ASK_AGAIN);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut gauged = JoinSet::new();
+        let mut rounds = interval(Places::READ_EVERY);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 Ok(()) = self.rosters.changed() => self.update(&pass_on),
@@ -106,6 +110,12 @@ impl Engines {
                     let own = self.known.values().filter_map(|engine| engine.found.key.as_ref());
                     own.chain(&self.upstream.key).for_each(|key| key.read_again());
                 }
+                _ = rounds.tick(), if gauged.is_empty() => {
+                    for engine in self.known.values().filter(|engine| engine.endpoint.limits.take_gauges_wanted()) {
+                        gauged.spawn(ask_gauges(self.upstream.clone(), Arc::clone(&engine.endpoint), Arc::clone(&places)));
+                    }
+                }
+                Some(_) = gauged.join_next() => continue,
                 Some(Ok(answer)) = asked.join_next() => {
                     let mut has_changed = self.take_answer(answer);
                     // After a start, thousands of engines may answer: take them together.

@@ -16,6 +16,9 @@ mod reserve;
 mod room;
 mod running;
 mod scale;
+mod scattered;
+mod speeds;
+mod unseen;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -26,6 +29,7 @@ use weft_types::EndpointId;
 
 use self::cache_size::Probe;
 use self::endpoint::Endpoint;
+use self::speeds::Prefill;
 use self::waiting::Prompt;
 use crate::by_name::ByName;
 use crate::coming::Coming;
@@ -77,12 +81,16 @@ struct Routed {
     endpoint: EndpointId,
     terms: Terms,
     tokens: u32,
+    /// Leading tokens of these that a request there had, too.
+    shared_tokens: u32,
     /// Number that stands for its model and tenant.
     space: u64,
     streamed: bool,
     routed: Instant,
     /// The endpoint had no other prefill waiting, so this one could begin at once.
     alone: bool,
+    /// The endpoint had other requests.
+    beside_others: bool,
     /// A fetch could begin at once.
     links_free: bool,
     /// Requests of other routers were ahead of it, so that the duration of its own prefill is unknown.
@@ -96,17 +104,6 @@ struct Routed {
     prefill: Option<Prefill>,
     /// What it shows of the size of the endpoint's cache.
     probe: Option<Probe>,
-}
-
-/// Measurement of an endpoint's speed, from a first token.
-#[derive(Clone, Copy, Debug)]
-struct Prefill {
-    /// Time since the request's turn came, or since it was routed if that was later.
-    took: Duration,
-    /// Time since the request was routed.
-    whole: Duration,
-    /// Least and most tokens that may have been computed.
-    computed: [u32; 2],
 }
 
 impl Fleet {
@@ -155,7 +152,9 @@ impl Fleet {
                 probe.first_token(took, whole);
             }
             if unsure_tokens > 0 {
-                let computed = [routed.tokens.saturating_sub(unsure_tokens), routed.tokens];
+                // What another request there had cannot have been evicted.
+                let cached = [unsure_tokens, routed.shared_tokens.min(unsure_tokens)];
+                let computed = cached.map(|cached| routed.tokens.saturating_sub(cached));
                 routed.prefill = Some(Prefill { took, whole, computed });
             } else {
                 let computed = [routed.terms.computed_tokens; 2];
@@ -191,7 +190,7 @@ impl Fleet {
         if routed.streamed {
             endpoint.generated(now, ticket, tokens);
         } else {
-            endpoint.generated_at_once(now, tokens, routed, self.lengths.expected(routed.space));
+            endpoint.generated_at_once(now, ticket, tokens, routed, self.lengths.expected(routed.space));
         }
     }
 

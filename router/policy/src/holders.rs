@@ -3,7 +3,7 @@
 
 use weft_types::NodeId;
 
-use crate::{Candidate, Overlap};
+use crate::Overlap;
 
 /// The nodes that hold the most of a prompt under one model key.
 #[derive(Debug)]
@@ -39,10 +39,9 @@ impl<'c> Holders<'c> {
         std::ptr::eq(self.nodes, nodes)
     }
 
-    /// Tokens of the prompt that an endpoint need not compute, and the node that it would fetch from.
-    pub(crate) fn overlap(&self, candidate: &Candidate<'_>) -> (Overlap, Option<NodeId>) {
-        let device_tokens = candidate.device_tokens;
-        let Some(own) = &candidate.node else {
+    /// Tokens of the prompt that an endpoint with this `node` need not compute, and the node that it would fetch from.
+    pub(crate) fn overlap(&self, node: Option<&NodeId>, device_tokens: u32) -> (Overlap, Option<NodeId>) {
+        let Some(own) = node else {
             return (Overlap { device_tokens, ..Overlap::default() }, None);
         };
         let local_tokens = self.nodes.binary_search_by(|(node, _)| node.cmp(own)).map_or(0, |at| self.nodes[at].1);

@@ -44,7 +44,8 @@
 //!   0 until an endpoint was full, or has evicted a prompt. Once k is full, each new token evicts one, however many wait: if
 //!   fill counted beyond 1, sessions would move between overloaded endpoints. *Twice* is the share of k's memory that a
 //!   prefix would take which is in use elsewhere, but not at k. Even if k has it cached, that memory is lost to others
-//!   during the answer.
+//!   during the answer. If a prefix is in use at k, but by fewer requests than elsewhere, a part of it counts while memory is
+//!   short. Nothing counts where places are scarcer than memory.
 //! - `shared`: a prefix that many requests have is computed once at k for all that follow, so the first does not bear
 //!   the whole cost. Otherwise, an endpoint that lacks a long system prompt would get nothing. The fuller k is, the
 //!   fewer *followers* count.
@@ -56,9 +57,10 @@
 //! Everything that is not known is learnt from the answers: when their first tokens come, how long the others take while
 //! how much context runs, how long answers get, and how much runs at an endpoint when a request waits there for no other
 //! reason. Endpoints of a model count as equally fast until their answers show a difference of a fifth. The first tokens of
-//! non-streamed answers are never seen: they are assumed to come as predicted, but not before that of a streamed answer
-//! ahead. Without any streams, the speed of prompts follows from the duration of steps, and an endpoint with more requests
-//! than the others is taken to be nearer to its limit. `docs/routing-study.md` compares the policy with others.
+//! non-streamed answers are never seen: they are assumed to come as predicted, as far as there is room, but not before that
+//! of a streamed answer ahead. Without any streams, the speed of prompts follows from the duration of steps. Until its
+//! [`Places`] are known, an endpoint with more requests than the others is then taken to be nearer to its limit.
+//! `docs/routing-study.md` compares the policy with others.
 //!
 //! Before that, [`Queue`] decides which requests are admitted at all, [`Fleet::holds`] whether one waits in the router
 //! because memory or places are short, and [`Fleet::hand_over`] whether a prefill-only endpoint computes the prompt first.
@@ -70,8 +72,8 @@
 //! - memory is bounded by the number of endpoints and of requests in flight.
 //!
 //! # Absent on purpose
-//! - the engines' own gauges, but for the size of their memory, which does not change: they are outdated when they
-//!   arrive, and rejecting endpoints by outdated data makes routers herd.
+//! - the engines' own gauges, but for the size of their memory and their places, which do not change: they are outdated
+//!   when they arrive, and rejecting endpoints by outdated data makes routers herd.
 
 mod adapters;
 mod admission;
@@ -87,6 +89,7 @@ mod line;
 mod links;
 mod other_routers;
 mod pauses;
+mod places;
 mod popular;
 mod rate;
 mod score;
@@ -101,6 +104,7 @@ pub use fleet::{EndpointView, Fleet};
 pub use line::{Hold, Line, LinePlace, Waited};
 pub use other_routers::Load;
 pub use pauses::{Expected, PauseEvent, Pauses};
+pub use places::{Gauges, Places};
 pub use rate::Priors;
 pub use step::Pace;
 pub use turn::turn;

@@ -5,6 +5,10 @@
 //! they keep busy, and all routers would pick the same one. A report is valid only briefly: a router that went silent
 //! may be gone, and its requests with it.
 //!
+//! Short prompts come and go between two reports. So a router also counts what usually waits at an endpoint
+//! for the others. It then prefers the endpoints that they use less, which makes them use those still less: each router
+//! comes to have its own endpoints, where it knows of everything that waits.
+//!
 //! Each router sees only some of the answers, beside requests that it knows little of. So each would get another idea of
 //! how fast the endpoints are, avoid some of them, and never find out that it was wrong. Together, they see enough.
 
@@ -39,7 +43,7 @@ pub struct Load {
 /// Last reports of the other routers.
 #[derive(Debug, Default)]
 pub(crate) struct OtherRouters {
-    loads: Reports<Load>,
+    loads: Reports<Heard>,
     paces: Reports<Pace>,
 }
 
@@ -50,6 +54,26 @@ type Reports<T> = BTreeMap<usize, Report<T>>;
 struct Report<T> {
     at: Instant,
     of: ByName<T>,
+}
+
+/// What was heard of one router's load at an endpoint.
+#[derive(Clone, Copy, Debug)]
+struct Heard {
+    last: Load,
+    /// Mean of [`Load::wait_seconds`] in recent reports, as far as that can come between two of them.
+    usual_seconds: f64,
+}
+
+impl Heard {
+    /// Routers report ten times a second.
+    const INTERVAL_SECONDS: f64 = 0.1;
+    /// Weight of the last report: those of two seconds count.
+    const WEIGHT: f64 = 0.05;
+
+    fn after(before: Option<&Self>, last: Load) -> Self {
+        let usual = before.map_or(0.0, |before| before.usual_seconds);
+        Self { last, usual_seconds: usual + Self::WEIGHT * (last.wait_seconds.min(Self::INTERVAL_SECONDS) - usual) }
+    }
 }
 
 impl<T> Report<T> {
@@ -74,8 +98,13 @@ impl OtherRouters {
             let waits = [load.wait_seconds, load.least_wait_seconds];
             waits.iter().all(|seconds| (0.0..Self::WAIT_SECONDS_MAX).contains(seconds))
         };
-        let of = loads.into_iter().filter(|(_, load)| is_valid(load)).take(Self::ENDPOINTS_MAX).collect();
         self.loads.retain(|_, report| !report.is_older(now, Self::AGE_MAX));
+        let before = self.loads.get(&router);
+        let hear = |(endpoint, load)| {
+            let heard = Heard::after(before.and_then(|report| report.of.get(&endpoint)), load);
+            (endpoint, heard)
+        };
+        let of = loads.into_iter().filter(|(_, load)| is_valid(load)).take(Self::ENDPOINTS_MAX).map(hear).collect();
         self.loads.insert(router, Report { at: now, of });
     }
 
@@ -95,17 +124,18 @@ impl OtherRouters {
         own
     }
 
-    /// Total load of all other routers at an endpoint, less the prefill time that has passed since their reports.
+    /// Total load of all other routers at an endpoint, less the prefill time that has passed since their reports, and with
+    /// what they are likely to have sent since.
     pub(crate) fn load(&self, now: Instant, endpoint: &EndpointId) -> Load {
         let mut sum = Load::default();
         for report in self.loads.values().filter(|report| !report.is_older(now, Self::AGE_MAX)) {
             let age = now.saturating_duration_since(report.at);
-            let Some(load) = report.of.get(endpoint) else { continue };
+            let Some(Heard { last: load, usual_seconds }) = report.of.get(endpoint) else { continue };
             sum.in_flight = sum.in_flight.saturating_add(load.in_flight);
             sum.waiting = sum.waiting.saturating_add(load.waiting);
             sum.held_tokens = sum.held_tokens.saturating_add(load.held_tokens);
             let left = |seconds: f64| (seconds - age.as_secs_f64()).max(0.0);
-            sum.wait_seconds += left(load.wait_seconds);
+            sum.wait_seconds += left(load.wait_seconds) + usual_seconds;
             sum.least_wait_seconds += left(load.least_wait_seconds);
         }
         sum
@@ -116,6 +146,21 @@ impl OtherRouters {
 #[expect(clippy::disallowed_methods, reason = "a report needs some instant to have come at")]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_usually_waits_for_another_router_is_expected_between_its_reports() {
+        let (mut others, now) = (OtherRouters::default(), Instant::now());
+        let e1 = "e1".parse::<EndpointId>().unwrap();
+        let mut millis_after = |waits: &[f64]| {
+            for wait_seconds in waits.iter().copied().cycle().take(600) {
+                others.update(now, 0, vec![(e1.clone(), Load { wait_seconds, ..Load::default() })]);
+            }
+            (others.load(now, &e1).wait_seconds * 1e3).round()
+        };
+        assert_eq!(millis_after(&[0.04, 0.0]), 19.0);
+        assert_eq!(millis_after(&[5.0]), 5_100.0, "no more can have come since the report");
+        assert_eq!(millis_after(&[0.0]), 0.0);
+    }
 
     #[test]
     fn the_last_report_counts_until_it_is_old() {
@@ -137,7 +182,7 @@ mod tests {
         let sum = Load {
             in_flight: 6,
             waiting: 4,
-            wait_seconds: 0.5,
+            wait_seconds: 0.51,
             least_wait_seconds: 0.25,
             adapter: None,
             held_tokens: 1400,

@@ -3,45 +3,52 @@
 //! The first request that brings such a prefix to an endpoint has to compute it, and all later ones gain from that. If
 //! it bore the whole cost, a new endpoint would get nothing until the others had long queues.
 
+use std::time::Instant;
+
 use crate::Beginning;
 
-/// How often prompts had a prefix in common with a request in flight. Prefixes that share a place displace each other.
+/// How often prompts lately had a prefix in common with a request in flight. Prefixes that share a place displace each
+/// other.
 #[derive(Debug)]
 pub(crate) struct Popular {
-    places: Box<[Uses; Self::PLACES]>,
+    places: Box<[Option<Uses>; Self::PLACES]>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Uses {
     prefix: u64,
-    count: u16,
+    count: f64,
+    at: Instant,
 }
 
 impl Popular {
     const PLACES: usize = 1024;
+    /// Time after which a use counts for a third.
+    const SECONDS: f64 = 30.0;
+    /// Requests that are expected for each use: so those of the next two minutes. Who is the first to compute a prefix at
+    /// an endpoint waits for sure, while gains that are further away may never come.
+    const FOLLOWERS: f64 = 4.0;
 
     /// Counts a prompt that has so many leading tokens in common with a request in flight.
-    pub(crate) fn add(&mut self, prompt: &Beginning, tokens: u32) {
+    pub(crate) fn add(&mut self, now: Instant, prompt: &Beginning, tokens: u32) {
         let Some(prefix) = prompt.prefix(tokens) else { return };
-        let count = self.count(prefix).saturating_add(1);
-        self.places[place(prefix)] = Uses { prefix, count };
+        self.places[place(prefix)] = Some(Uses { prefix, count: self.count(now, prefix) + 1.0, at: now });
     }
 
-    /// Requests that are still expected with that prefix: one, and four for each that has shared it before. What has been
-    /// in use for long is likely to stay so.
-    pub(crate) fn followers(&self, prompt: &Beginning, tokens: u32) -> f64 {
-        prompt.prefix(tokens).map_or(0.0, |prefix| 1.0 + 4.0 * f64::from(self.count(prefix)))
+    /// Requests that are still expected with that prefix: at least one.
+    pub(crate) fn followers(&self, now: Instant, prompt: &Beginning, tokens: u32) -> f64 {
+        prompt.prefix(tokens).map_or(0.0, |prefix| 1.0 + Self::FOLLOWERS * self.count(now, prefix))
     }
 
-    fn count(&self, prefix: u64) -> u16 {
-        let uses = self.places[place(prefix)];
-        if uses.prefix == prefix { uses.count } else { 0 }
+    fn count(&self, now: Instant, prefix: u64) -> f64 {
+        let Some(uses) = self.places[place(prefix)].filter(|uses| uses.prefix == prefix) else { return 0.0 };
+        uses.count * (-now.saturating_duration_since(uses.at).as_secs_f64() / Self::SECONDS).exp()
     }
 }
 
 impl Default for Popular {
     fn default() -> Self {
-        Self { places: Box::new([Uses::default(); Self::PLACES]) }
+        Self { places: Box::new([None; Self::PLACES]) }
     }
 }
 
@@ -50,19 +57,25 @@ fn place(prefix: u64) -> usize {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "a prefix needs some instant to be used at")]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
-    fn a_prefix_has_more_followers_the_more_often_it_was_shared() {
+    fn a_prefix_has_the_followers_that_would_come_in_two_minutes() {
         let prompt = |space, last| Beginning::new(space, 64, [1, 2, last].into());
         let mut popular = Popular::default();
-        assert_eq!(popular.followers(&prompt(7, 4), 128), 1.0);
-        for last in 0..70_000 {
-            popular.add(&prompt(7, last), 128);
+        let mut now = Instant::now();
+        assert_eq!(popular.followers(now, &prompt(7, 4), 128), 1.0);
+        for last in 0..1_000 {
+            now += Duration::from_secs(1);
+            popular.add(now, &prompt(7, last), 128);
         }
-        assert_eq!(popular.followers(&prompt(7, 4), 128), 262_141.0, "the count has a limit");
-        assert_eq!([0, 64, 192, 9999].map(|tokens| popular.followers(&prompt(7, 4), tokens)), [0.0, 1.0, 1.0, 0.0]);
-        assert_eq!(popular.followers(&prompt(8, 4), 128), 1.0, "that is another tenant's");
+        let followers = |now, space, tokens| popular.followers(now, &prompt(space, 4), tokens).round();
+        assert_eq!([0, 64, 128, 192, 9999].map(|tokens| followers(now, 7, tokens)), [0.0, 1.0, 123.0, 1.0, 0.0]);
+        assert_eq!(followers(now, 8, 128), 1.0, "that is another tenant's");
+        assert_eq!(followers(now + Duration::from_secs(600), 7, 128), 1.0, "it is no longer in use");
     }
 }

@@ -181,17 +181,6 @@ impl Rate {
         f64::from(tokens) / self.tokens_per_second()
     }
 
-    /// Learns from an observation whose number of tokens is only known to be between `least` and `most`. If it is
-    /// consistent with the current rate, it changes nothing.
-    pub(crate) fn observe_between(&mut self, [least, most]: [u32; 2], took: Duration) {
-        let seconds = took.as_secs_f64();
-        if seconds <= self.seconds_for(least) {
-            self.observe(least, took);
-        } else if seconds >= self.seconds_for(most) {
-            self.observe(most, took);
-        }
-    }
-
     /// Learns from an observation: `tokens` took this long.
     pub(crate) fn observe(&mut self, tokens: u32, took: Duration) {
         if tokens < Self::TOKENS_MIN {

@@ -37,6 +37,9 @@ pub(crate) struct Standing {
     pub(crate) crowding: Crowding,
     /// Leading tokens that the prompt has in common with a request there.
     pub(crate) shared_tokens: u32,
+    /// The request's share of these among the requests there that have them, beyond its share where that is least. 0 unless
+    /// memory is short.
+    pub(crate) scattered_tokens: f64,
     /// Seconds for loading the request's adapter.
     pub(crate) adapter_seconds: f64,
     /// Seconds until both links of the best fetch are free.
@@ -58,6 +61,18 @@ pub(crate) struct Crowding {
     pub(crate) unseen_answers: f64,
     /// The request may have to wait for room, for all that the router knows.
     pub(crate) may_block: bool,
+    pub(crate) scarce: Scarce,
+}
+
+/// What limits the requests that run at an endpoint.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Scarce {
+    #[default]
+    Nothing,
+    /// They take more of its places than of its memory, so it does not help to save memory.
+    Places,
+    /// They take most of its memory.
+    Memory,
 }
 
 /// Weight of a second until the first token, when nobody can read yet, in that of a second until the last one. It
@@ -69,6 +84,9 @@ const BEHIND: f64 = 2.0;
 
 /// Weight of a token that is computed while memory is full, relative to the time that it takes.
 const EVICTS: f64 = 64.0;
+
+/// Weight of a request's share in a prefix that it keeps in memory: the others with that prefix follow it there.
+const SCATTERED: f64 = 2.0;
 
 impl Outlook {
     /// Most that haste counts. First tokens that come at once must not make everything else irrelevant.
@@ -127,9 +145,12 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let evicts_seconds = EVICTS * crowding.fill.min(1.0).powi(4) * computing_seconds;
     // Of the memory that the request adds, this much is for a prefix that is in use elsewhere.
     let added_tokens = tokens.saturating_sub(standing.shared_tokens).max(1);
-    let twice =
-        crowding.added * f64::from(prefix_tokens.saturating_sub(standing.shared_tokens)) / f64::from(added_tokens);
-    let shortage = (crowding.fill - crowding.added).min(1.0).powi(4);
+    let twice_tokens = f64::from(prefix_tokens.saturating_sub(standing.shared_tokens));
+    let twice = crowding.added * (twice_tokens + SCATTERED * standing.scattered_tokens) / f64::from(added_tokens);
+    let shortage = match crowding.scarce {
+        Scarce::Places => 0.0,
+        Scarce::Nothing | Scarce::Memory => (crowding.fill - crowding.added).min(1.0).powi(4),
+    };
     let twice_seconds = BEHIND * FIRST_TOKEN * first_weight * shortage * twice * answer_seconds;
     let full_seconds =
         behind_seconds + (first_weight + BEHIND * haste) * unseen_seconds + evicts_seconds + twice_seconds;
@@ -176,6 +197,7 @@ mod tests {
             wait,
             crowding: Crowding::default(),
             shared_tokens: 0,
+            scattered_tokens: 0.0,
             adapter_seconds: 0.0,
             links: 0.0,
             copies: 0.0,

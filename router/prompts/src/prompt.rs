@@ -226,7 +226,8 @@ impl Prompt {
                 prefills: served.endpoint.prefill_role.computes_for_others(),
                 device_tokens: held.unwrap_or(0),
                 reported: served.endpoint.is_reported(),
-                memory_tokens: served.endpoint.memory_tokens(),
+                memory_tokens: served.endpoint.limits.memory_tokens(),
+                places: served.endpoint.limits.places(),
                 tier_tokens: served.tier_tokens,
                 nodes: self.holdings(served).map_or(&[], Holdings::nodes),
             }

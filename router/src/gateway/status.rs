@@ -63,7 +63,8 @@ impl Gateway {
                 "name": endpoint.id,
                 "url": endpoint.url,
                 "state": state.as_str(),
-                "memory_tokens": endpoint.memory_tokens(),
+                "memory_tokens": endpoint.limits.memory_tokens(),
+                "places": endpoint.limits.places(),
                 "learnt": learnt.iter().find(|view| view.endpoint == endpoint.id),
             })
         };

@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde_json::Value;
 
 use crate::cluster::{CHAT, Cluster, chat, endpoint, text, until};
-use crate::engine::{Engine, MEMORY_TOKENS};
+use crate::engine::{Engine, MEMORY_TOKENS, RUNNING};
 
 const MODELS: &str = r#"{"data": [{"id": "sim-8b"}]}"#;
 
@@ -164,6 +164,24 @@ async fn engines_are_asked_how_large_their_memory_is() {
     until(async || {
         let state: Value = serde_json::from_str(&cluster.admin("/state").await).unwrap();
         state["endpoints"][0]["memory_tokens"] == MEMORY_TOKENS
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn gauges_show_the_places_of_an_engine_that_has_many_answers_in_one_piece() {
+    let mut engine = Engine::start().await;
+    let cluster = Cluster::of_roster(&[&engine], |_| {}).await;
+    let mut unanswered = Vec::new();
+    for _ in 0..8 {
+        unanswered.push((cluster.posting(CHAT, &chat("hello", false)), engine.asked().await));
+    }
+    until(async || {
+        let answer = cluster.posting(CHAT, &chat("hello", false));
+        engine.asked().await.answer_json("{}");
+        answer.await.unwrap();
+        let state: Value = serde_json::from_str(&cluster.admin("/state").await).unwrap();
+        state["endpoints"][0]["places"] == RUNNING
     })
     .await;
 }

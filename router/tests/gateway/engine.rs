@@ -27,6 +27,9 @@ type EngineResponse = Response<UnsyncBoxBody<Bytes, std::io::Error>>;
 /// Tokens that fit into its memory, as it says in its metrics.
 pub(crate) const MEMORY_TOKENS: u64 = 1_000_000;
 
+/// Requests that run by its gauges, which always show one that waits.
+pub(crate) const RUNNING: u32 = 1_000;
+
 /// An engine on its own port. Dropping it closes the port and all connections.
 pub(crate) struct Engine {
     pub(crate) addr: SocketAddr,
@@ -228,7 +231,10 @@ async fn answer(
         return Ok(Response::builder().status(status).body(UnsyncBoxBody::new(body)).unwrap());
     }
     if request.uri().path() == "/metrics" {
-        let metrics = format!("vllm:cache_config_info{{engine=\"0\",kv_cache_size_tokens=\"{MEMORY_TOKENS}\"}} 1.0\n");
+        let metrics = format!(
+            "vllm:cache_config_info{{engine=\"0\",kv_cache_size_tokens=\"{MEMORY_TOKENS}\"}} 1.0\n\
+             vllm:num_requests_running {RUNNING}.0\nvllm:num_requests_waiting 1.0\nvllm:kv_cache_usage_perc 0.1\n"
+        );
         return Ok(Response::new(UnsyncBoxBody::new(Full::from(metrics).map_err(|never: Infallible| match never {}))));
     }
     let (head, body) = request.into_parts();

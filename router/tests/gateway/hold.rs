@@ -192,7 +192,7 @@ async fn the_operator_may_have_all_requests_wait_at_the_engines() {
 }
 
 #[tokio::test]
-async fn with_a_reserve_a_new_prompt_waits_before_the_memory_is_full() {
+async fn a_new_prompt_waits_before_the_memory_is_full_if_contexts_are_lost() {
     let mut full = Full::idle(|config| config.admission.reserve_within = Duration::from_secs(3600)).await;
     until(async || full.cluster.admin("/state").await.matches(&MEMORY_TOKENS.to_string()).count() >= 2).await;
     let system: Vec<_> = (0..200).collect();
@@ -204,14 +204,15 @@ async fn with_a_reserve_a_new_prompt_waits_before_the_memory_is_full() {
     for device in ["e0:0/device", "e1:0/device"] {
         full.cluster.directory.store(device, &system, 2);
     }
-    for _ in 0..4 {
+    for token in 1..=12 {
+        let (engine, asked) = full.send_this(&context(token)).await.unwrap();
+        full.queued[engine].push(asked);
+    }
+    for _ in 0..3 {
         let (_, asked) = full.send_this(&context(0)).await.unwrap();
         full.answered(asked).await;
     }
-    while let Some((engine, asked)) = full.send_this(&context(1 + full.clients.len() as u32)).await {
-        full.queued[engine].push(asked);
-        assert!(full.clients.len() < 10, "half of the memory is in use");
-    }
+    assert!(full.send_this(&context(13)).await.is_none(), "three fifths of the memory are in use");
     full.empty(1);
     let asked = full.engines[1].asked().await;
     assert_eq!(full.answered(asked).await, "e1");

@@ -35,7 +35,7 @@ pub struct Setup {
     /// Whether engines report their caches. If not, routers know only what they sent, as with a router alone in front of
     /// its engines.
     pub reports: bool,
-    /// Whether engines say how large their KV memory is, and how much of each prompt it had, as vLLM and SGLang can.
+    /// Whether engines say how large their KV memory is and how much of each prompt it had, and have gauges, as vLLM can.
     pub tells_memory: bool,
     /// Setting `admission.reserve_within` of weft's routers.
     pub reserve_within: Duration,

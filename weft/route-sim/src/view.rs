@@ -91,6 +91,8 @@ pub struct EngineView {
     pub serves: bool,
     /// Requests that this router has routed there and that have not ended.
     pub in_flight: u32,
+    /// Requests that run.
+    pub running: u32,
     /// Requests that wait to run.
     pub queued: u32,
     /// Tokens to compute for requests without a first token, as predicted when they were routed.

@@ -150,8 +150,8 @@ fn a_hot_prefix_is_spread_as_evenly_if_first_tokens_are_not_seen() {
 /// Round robin makes all steps equally long, which is best here.
 #[test]
 fn engines_that_get_several_short_prompts_in_each_step_get_them_evenly() {
-    let setup = fleet("8 H100");
-    let workload = Traffic::ALL[0].workload(&setup, 1.1, 12.0, 1);
+    let setup = Setup { replicas: 8, ..fleet("16 x 4 H100, 70B") };
+    let workload = Traffic::ALL[0].workload(&setup, 1.1, 16.0, 1);
     let [ours, evenly] = ["weft", "round-robin"].map(|name| run(name, &setup, &workload).mean_s());
     assert!(ours < 1.04 * evenly, "{ours} {evenly}");
 }
@@ -188,6 +188,40 @@ fn places_do_not_run_out_at_one_engine_if_no_wait_is_seen() {
     assert!(late < 3.0, "{late}");
 }
 
+/// The mean of [`late_beside`] over several workloads.
+fn mostly_late_beside(other: &str, setup: &Setup, traffic: Traffic, load: f64, span_s: f64, seeds: u32) -> f64 {
+    let workloads = (0..seeds).map(|seed| traffic.workload(setup, load, span_s, seed.into()));
+    workloads.map(|workload| late_beside(other, setup, &workload)).sum::<f64>() / f64::from(seeds)
+}
+
+#[test]
+fn answers_in_one_piece_do_not_queue_at_one_engine_while_another_has_room() {
+    let three = Setup { unstreamed: 1.0, ..fleet("3 L4") };
+    let few_places = Setup { engine: Engine { requests: 16, ..three.engine }, ..three };
+    for (setup, name, span_s) in [(three, "long answers", 900.0), (few_places, "nothing in common", 400.0)] {
+        let late = mostly_late_beside("least-requests", &setup, traffic(name), 1.2, span_s, 6);
+        assert!(late < 1.12, "{name}: {late}");
+    }
+}
+
+/// Until an engine is full, nothing speaks against having all three system prompts at each.
+#[test]
+fn rare_system_prompts_gather_at_some_engines_once_memory_is_short() {
+    let setup = fleet("3 L4, memory unknown");
+    let mean_s = |name| {
+        let workloads = (0..4).map(|seed| traffic("three applications").workload(&setup, 1.1, 300.0, seed));
+        workloads.map(|workload| run(name, &setup, &workload).mean_s()).sum::<f64>()
+    };
+    let [ours, theirs] = ["weft", "gie"].map(mean_s);
+    assert!(ours < 1.03 * theirs, "{ours} {theirs}");
+}
+
+#[test]
+fn several_routers_keep_long_queues_equally_long() {
+    let late = mostly_late_beside("dynamo", &fleet("8 H100, 3 routers"), traffic("agents"), 1.1, 40.0, 2);
+    assert!(late < 1.04, "{late}");
+}
+
 /// Memory is too small for all documents.
 #[test]
 fn counts_of_cached_tokens_do_not_make_prompts_move_where_some_are_evicted() {
@@ -208,9 +242,7 @@ fn in_overload_questions_about_a_document_are_answered_together() {
 /// Nobody knows where a long answer will end next.
 #[test]
 fn in_overload_no_request_waits_at_one_engine_while_another_has_room() {
-    let setup = fleet("3 L4");
-    let workloads = (0..4).map(|seed| traffic("long answers").workload(&setup, 1.3, 600.0, seed));
-    let late = workloads.map(|workload| late_beside("least-requests", &setup, &workload)).sum::<f64>() / 4.0;
+    let late = mostly_late_beside("least-requests", &fleet("3 L4"), traffic("long answers"), 1.3, 600.0, 12);
     assert!(late < 0.9, "{late}");
 }
 
@@ -218,17 +250,15 @@ fn in_overload_no_request_waits_at_one_engine_while_another_has_room() {
 #[test]
 fn no_request_waits_behind_others_for_a_document_that_was_evicted() {
     for (name, most) in [("3 L4, router alone", 0.95), ("3 L4, memory unknown", 1.2)] {
-        let setup = fleet(name);
-        let workloads = (0..12).map(|seed| traffic("documents").workload(&setup, 0.3, 600.0, seed));
-        let late = workloads.map(|workload| late_beside("gie", &setup, &workload)).sum::<f64>() / 12.0;
+        let late = mostly_late_beside("gie", &fleet(name), traffic("documents"), 0.3, 600.0, 12);
         assert!(late < most, "{name}: {late}");
     }
 }
 
-/// The four waiting times with a reserve for sessions, divided by those without.
-fn with_a_reserve(setup: &Setup, workload: &Workload) -> [f64; 4] {
-    let reserving = Setup { reserve_within: Duration::from_secs(60), ..*setup };
-    let [with, without] = [&reserving, setup].map(|setup| run("weft", setup, workload).waits_s());
+/// The four waiting times with a reserve for sessions, divided by those with next to none. Zero: the default.
+fn with_a_reserve(within_s: u64, setup: &Setup, workload: &Workload) -> [f64; 4] {
+    let [with, without] = [Duration::from_secs(within_s), Duration::from_nanos(1)]
+        .map(|reserve_within| run("weft", &Setup { reserve_within, ..*setup }, workload).waits_s());
     std::array::from_fn(|figure| with[figure] / without[figure])
 }
 
@@ -237,9 +267,18 @@ fn with_a_reserve(setup: &Setup, workload: &Workload) -> [f64; 4] {
 fn with_a_reserve_agents_do_not_evict_each_other() {
     for reports in [true, false] {
         let setup = Setup { replicas: 3, reports, ..fleet("8 H100") };
-        let ratios = with_a_reserve(&setup, &traffic("agents").workload(&setup, 0.7, 120.0, 1));
+        let ratios = with_a_reserve(60, &setup, &traffic("agents").workload(&setup, 0.7, 120.0, 1));
         assert!(ratios[0] < 0.7 && ratios[2] < 0.6, "{reports}: {ratios:?}");
     }
+}
+
+#[test]
+fn by_default_new_prompts_wait_for_the_contexts_of_agents_but_hardly_for_those_of_chats() {
+    let setup = Setup { replicas: 3, ..fleet("8 H100") };
+    let agents = with_a_reserve(0, &setup, &traffic("agents").workload(&setup, 0.7, 120.0, 1));
+    assert!(agents[2] < 0.95 && agents[1] < 1.1, "{agents:?}");
+    let chats = with_a_reserve(0, &setup, &traffic("growing chats").workload(&setup, 1.1, 20.0, 1));
+    assert!(chats[0] < 1.15, "{chats:?}");
 }
 
 #[test]
@@ -248,7 +287,7 @@ fn nothing_is_reserved_if_no_prompt_comes_again_or_nodes_load_them() {
     let with_nodes = Setup { host: Some(Host { tokens: 8_000_000, bytes_per_s: 25e9 }), ..setup };
     for (setup, traffic, span_s) in [(setup, traffic("nothing in common"), 20.0), (with_nodes, traffic("agents"), 40.0)]
     {
-        let ratios = with_a_reserve(&setup, &traffic.workload(&setup, 0.9, span_s, 1));
+        let ratios = with_a_reserve(60, &setup, &traffic.workload(&setup, 0.9, span_s, 1));
         assert!(ratios.iter().all(|ratio| *ratio < 1.1), "{}: {ratios:?}", traffic.name);
     }
 }
@@ -257,6 +296,6 @@ fn nothing_is_reserved_if_no_prompt_comes_again_or_nodes_load_them() {
 fn little_is_reserved_for_contexts_that_would_be_evicted_in_any_case() {
     let setup = Setup { replicas: 2, ..fleet("8 H100") };
     let slow_tools = Traffic { think_s: 100.0, turns: 6, ..traffic("agents") };
-    let [_, late, ..] = with_a_reserve(&setup, &slow_tools.workload(&setup, 0.45, 300.0, 1));
+    let [_, late, ..] = with_a_reserve(60, &setup, &slow_tools.workload(&setup, 0.45, 300.0, 1));
     assert!(late < 2.0, "{late}");
 }

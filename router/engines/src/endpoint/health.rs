@@ -395,7 +395,7 @@ impl Endpoint {
     fn forget(&self) {
         self.number.store(new_number(), Ordering::Relaxed);
         *self.program.lock() = None;
-        self.set_memory(Self::UNREAD);
+        self.limits.forget();
     }
 }
 

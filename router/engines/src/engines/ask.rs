@@ -1,5 +1,5 @@
-//! Asks engines at `/v1/models` which models they serve, and which program they are; and elsewhere, how large their
-//! memory is.
+//! Asks engines at `/v1/models` which models they serve, and which program they are; and elsewhere, what they have
+//! room for.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::memory;
+use super::limits;
 use crate::endpoint::Endpoint;
 use crate::models::ModelCard;
 use crate::upstream::Upstream;
@@ -33,10 +33,17 @@ pub(super) async fn ask(upstream: Upstream, endpoint: Arc<Endpoint>, places: Arc
     let (answer, looked_up, _) = tokio::join!(
         timeout(WITHIN, list(&upstream, &endpoint)),
         timeout(WITHIN, endpoint.look_up()),
-        timeout(WITHIN, memory::read(&upstream, &endpoint)),
+        timeout(WITHIN, limits::read(&upstream, &endpoint)),
     );
     let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {WITHIN:?}")));
     (endpoint, looked_up.ok().flatten(), answer)
+}
+
+/// Reads an engine's gauges, as soon as one of the `places` is free.
+pub(super) async fn ask_gauges(upstream: Upstream, endpoint: Arc<Endpoint>, places: Arc<Semaphore>) {
+    let _place = places.acquire().await;
+    // An engine that is too busy for that is read in the next round.
+    let _ = timeout(WITHIN, limits::read_gauges(&upstream, &endpoint)).await;
 }
 
 async fn list(upstream: &Upstream, endpoint: &Arc<Endpoint>) -> ModelList {

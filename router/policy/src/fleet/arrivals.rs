@@ -30,9 +30,12 @@ impl Arrivals {
         self.count = self.count.min(in_flight.into());
     }
 
-    /// Those beyond one for each step.
-    pub(super) fn surplus(&self, now: Instant, step_seconds: f64) -> f64 {
-        if self.count > Self::STEPS { (self.count(now, step_seconds) - Self::STEPS).max(0.0) } else { 0.0 }
+    /// Requests that count as waiting: those beyond one for each step, once for each step in which they count.
+    pub(super) fn waiting(&self, now: Instant, step_seconds: f64) -> f64 {
+        if self.count <= Self::STEPS {
+            return 0.0;
+        }
+        Self::STEPS * (self.count(now, step_seconds) - Self::STEPS).max(0.0)
     }
 
     fn count(&self, now: Instant, step_seconds: f64) -> f64 {

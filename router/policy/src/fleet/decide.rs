@@ -65,6 +65,8 @@ pub(super) struct Snapshot<'c, 'a> {
     device_tokens: u32,
     /// Share of these that will not be evicted before the request's turn.
     keeps: f64,
+    /// As in [`Standing`].
+    pub(super) scattered_tokens: f64,
 }
 
 impl Snapshot<'_, '_> {
@@ -99,7 +101,7 @@ impl Fleet {
         let picked = self.pick(&weighed.considered, near, dice)?;
         self.count_lost(now, ask, &weighed, picked);
         let Weighed { snapshots, considered, outlook } = weighed;
-        self.popular.add(&ask.beginning, outlook.prefix_tokens);
+        self.popular.add(now, &ask.beginning, outlook.prefix_tokens);
         let ticket = self.book(now, ask, &considered[picked], &snapshots[picked]);
         Some(Decision::new(picked, considered, ticket))
     }
@@ -118,7 +120,8 @@ impl Fleet {
         if ask.adapter.is_some() {
             spread_adapters(&mut snapshots);
         }
-        let outlook = self.outlook(ask, length, &snapshots);
+        let outlook = self.outlook(now, ask, length, &snapshots);
+        self.find_scattered(ask, outlook.prefix_tokens, &mut snapshots);
         let waiting_per_second = waiting_per_second(&snapshots);
         // Endpoints with the same model key share one slice of nodes, which is searched once for all of them.
         let mut holders: SmallVec<[Holders<'_>; 1]> = SmallVec::new();
@@ -135,7 +138,7 @@ impl Fleet {
         Weighed { snapshots, considered, outlook }
     }
 
-    fn outlook(&self, ask: &Ask, length: f64, snapshots: &[Snapshot<'_, '_>]) -> Outlook {
+    fn outlook(&self, now: Instant, ask: &Ask, length: f64, snapshots: &[Snapshot<'_, '_>]) -> Outlook {
         let mut least_first = f64::INFINITY;
         let mut least_step = f64::INFINITY;
         let mut prefix_tokens = 0;
@@ -154,7 +157,7 @@ impl Fleet {
         // A system prompt is in use wherever anything runs, a document at a few endpoints.
         let spread = (holders as f64 / busy).powi(2);
         // Idle endpoints do not count: if all have to compute the prefix, the sooner the better.
-        let followers = spread * self.popular.followers(&ask.beginning, prefix_tokens) / busy;
+        let followers = spread * self.popular.followers(now, &ask.beginning, prefix_tokens) / busy;
         Outlook { tokens: ask.tokens, length, haste, prefix_tokens, followers }
     }
 
@@ -192,12 +195,15 @@ impl Fleet {
             crowding: Crowding::default(),
             device_tokens: candidate.device_tokens,
             keeps: 1.0,
+            scattered_tokens: 0.0,
         }
     }
 
     /// Endpoints of a model are usually equally fast and large. So what is known of one counts for the others, until
     /// their own answers show a difference: a new one gets its part at once. `length`: of an answer.
     fn compare(&mut self, ask: &Ask, length: f64, snapshots: &mut [Snapshot<'_, '_>]) {
+        /// A queue that lasts for many reports of other routers.
+        const LONG_QUEUE_SECONDS: f64 = 1.0;
         let prior = Rate::prior(self.priors.prefill_tokens_per_second).tokens_per_second();
         let step = Pace::common(snapshots.iter().map(|snapshot| &snapshot.pace), self.priors.step());
         let measured = Rate::common(snapshots.iter().map(|snapshot| &snapshot.rates.prefill), prior);
@@ -207,18 +213,25 @@ impl Fleet {
         let seen = Seen::at_any(snapshots.iter().map(|snapshot| &snapshot.seen));
         let cache_size = CacheSize::of_all(snapshots.iter().map(|snapshot| snapshot.cache_size));
         for snapshot in snapshots {
-            snapshot.rates.prefill = snapshot.rates.prefill.among(tokens_per_second, prior);
+            // First tokens in a queue with other routers' prompts show nothing. The few that came before it formed would
+            // make equal endpoints look unequal for as long as it lasts.
+            snapshot.rates.prefill = if snapshot.others_wait && snapshot.prompt_seconds > LONG_QUEUE_SECONDS {
+                Rate::prior(tokens_per_second)
+            } else {
+                snapshot.rates.prefill.among(tokens_per_second, prior)
+            };
             snapshot.step = snapshot.pace.own(step);
             if let Some(endpoint) = self.endpoints.get_mut(&snapshot.candidate.endpoint) {
                 endpoint.step = snapshot.step;
                 endpoint.prefill = snapshot.rates.prefill;
                 let memory_tokens = endpoint.memory_tokens(snapshot.candidate, &cache_size);
                 endpoint.room.set_memory(memory_tokens);
+                endpoint.room.set_places(snapshot.candidate.places);
                 snapshot.device_tokens =
                     endpoint.cached_tokens(ask, snapshot.candidate, snapshot.shared_tokens, &cache_size);
                 snapshot.keeps = endpoint.waiting.keeps(memory_tokens);
                 snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, &seen);
-                if !ask.streamed {
+                if !ask.streamed && snapshot.candidate.places.is_none() {
                     snapshot.crowding.unseen_answers = seen.unseen_wait(snapshot.in_flight.into(), mean_in_flight);
                 }
             }
@@ -235,9 +248,8 @@ impl Fleet {
         waiting: f64,
     ) -> Considered {
         let Snapshot { candidate, rates, coming_tokens, device_tokens, keeps, .. } = snapshot;
-        let (mut overlap, peer) = holders.overlap(candidate);
+        let (overlap, peer) = holders.overlap(candidate.node.as_ref(), *device_tokens.max(coming_tokens));
         let kept_tokens = (f64::from(*device_tokens) * keeps) as u32;
-        overlap.device_tokens = *device_tokens.max(coming_tokens);
         let links = match (&peer, &candidate.node) {
             (Some(from), Some(to)) => self.links.free_in(now, from, to),
             _ => 0.0,
@@ -252,6 +264,7 @@ impl Fleet {
             wait: snapshot.prompt_seconds + snapshot.step_seconds,
             crowding: snapshot.crowding,
             shared_tokens: snapshot.shared_tokens,
+            scattered_tokens: snapshot.scattered_tokens,
             adapter_seconds: snapshot.adapter_seconds,
             links,
             copies: snapshot.copies,
@@ -310,10 +323,12 @@ impl Fleet {
             endpoint: picked.endpoint.clone(),
             terms,
             tokens: ask.tokens,
+            shared_tokens: snapshot.shared_tokens,
             space: ask.beginning.space(),
             streamed: ask.streamed,
             routed: now,
             alone,
+            beside_others: snapshot.in_flight > 0,
             links_free,
             behind_others: snapshot.others_wait,
             may_block: snapshot.crowding.may_block,

@@ -10,8 +10,8 @@ use super::reserve::Lost;
 use super::room::{Demand, Held, Room, Seen};
 use super::running::Running;
 use super::scale::Scale;
+use super::unseen::Preempted;
 use super::waiting::{Prompt, WaitingPrompts};
-use super::{Prefill, Routed};
 use crate::adapters::Adapters;
 use crate::copies::Copies;
 use crate::rate::{Rate, Rates};
@@ -34,7 +34,8 @@ pub(super) struct Endpoint {
     pub(super) in_flight: u32,
     pub(super) waiting: WaitingPrompts,
     arrivals: Arrivals,
-    running: Running,
+    pub(super) running: Running,
+    pub(super) preempted: Preempted,
     pub(super) room: Room,
     pub(super) prefixes: Prefixes,
     pub(super) freed: Freed,
@@ -60,9 +61,9 @@ pub(super) struct Endpoint {
 impl Endpoint {
     /// Memory that a request takes beyond its tokens: a prefix is shared in whole blocks, and the last block is partly
     /// empty. Two of vLLM's blocks of 16 tokens.
-    const SLACK_TOKENS: f64 = 32.0;
+    pub(super) const SLACK_TOKENS: f64 = 32.0;
     /// A first token may be late by so many steps before the endpoint counts as full.
-    const LATE_STEPS: f64 = 4.0;
+    pub(super) const LATE_STEPS: f64 = 4.0;
 
     /// An endpoint without any measurements.
     pub(super) fn new(now: Instant, priors: &Priors) -> Self {
@@ -77,6 +78,7 @@ impl Endpoint {
             waiting: WaitingPrompts::new(now),
             arrivals: Arrivals::new(now),
             running: Running::new(now),
+            preempted: Preempted::default(),
             room: Room::default(),
             prefixes: Prefixes::default(),
             freed: Freed::default(),
@@ -95,12 +97,10 @@ impl Endpoint {
 
     /// Lets time pass until now. `others`: requests of other routers there.
     pub(super) fn advance(&mut self, now: Instant, others: Load, priors: &Priors) {
-        while let Some(begun) = self.waiting.presume_first_token(now) {
-            self.begin(now, &begun);
-        }
         self.fade(now, priors);
         self.others = others;
         self.running.advance(now, &self.step, f64::from(others.in_flight.saturating_sub(others.waiting)));
+        self.presume(now);
         let tolerated = Self::LATE_STEPS * self.step_seconds();
         let tolerated = Duration::try_from_secs_f64(tolerated).unwrap_or(Duration::MAX);
         // Until its answers have shown its speed, the predictions are too uncertain.
@@ -120,14 +120,19 @@ impl Endpoint {
         self.running.generated()
     }
 
+    /// The same, with those that were preempted.
+    fn generated_by_all(&self) -> f64 {
+        self.running.generated() + self.preempted.generated()
+    }
+
     /// Duration of a step with what runs there.
     pub(super) fn step_seconds(&self) -> f64 {
         self.step.seconds(self.context_tokens(0.0))
     }
 
-    /// Requests that it was sent lately, beyond one for each step.
+    /// Requests that count as waiting in any case, because it was sent several in each of its last steps.
     pub(super) fn burst(&self, now: Instant) -> f64 {
-        self.arrivals.surplus(now, self.step_seconds())
+        self.arrivals.waiting(now, self.step_seconds())
     }
 
     /// Seconds that are left of a step that was seen to begin.
@@ -141,25 +146,25 @@ impl Endpoint {
     fn held(&self) -> Held {
         let requests = f64::from(self.in_flight) + f64::from(self.others.in_flight);
         let prompts = self.scale.of(self.prefixes.tokens() as f64);
-        let tokens = prompts + self.running.generated() + self.others.held_tokens as f64;
+        let tokens = prompts + self.generated_by_all() + self.others.held_tokens as f64;
         Held { requests, tokens: tokens + Self::SLACK_TOKENS * requests }
     }
 
-    /// Those of them that have their first token.
-    fn held_by_running(&self) -> Held {
+    /// Those of them that run.
+    pub(super) fn held_by_running(&self) -> Held {
         let Held { requests, tokens } = self.held();
         let running = self.running.requests();
         let Load { held_tokens, waiting, in_flight, .. } = self.others;
         let of_others = held_tokens as f64 * f64::from(waiting) / f64::from(in_flight.max(1));
-        let waiting = self.scale.of(self.waiting.own_tokens()) + of_others + Self::SLACK_TOKENS * (requests - running);
+        let own = self.scale.of(self.waiting.own_tokens()) + self.preempted.tokens();
+        let waiting = own + of_others + Self::SLACK_TOKENS * (requests - running);
         Held { requests: running, tokens: (tokens - waiting).max(0.0) }
     }
 
     /// How crowded it would be with a request whose prompt needs memory for `own_tokens`. `length`: of an answer.
     pub(super) fn crowding(&self, own_tokens: u32, length: f64, all: &Seen) -> Crowding {
-        let Held { requests, tokens } = self.held();
         let added_tokens = self.scale.of(own_tokens.into());
-        let held = Held { requests: requests + 1.0, tokens: tokens + added_tokens };
+        let held = self.held().with(added_tokens);
         let prompt_tokens = self.scale.of(match self.in_flight {
             0 => own_tokens.into(),
             count => self.prefixes.own_tokens() as f64 / f64::from(count),
@@ -217,6 +222,7 @@ impl Endpoint {
         for prompt in &begun {
             self.begin(now, prompt);
         }
+        self.resume_before(ticket);
         Some(took)
     }
 
@@ -227,32 +233,14 @@ impl Endpoint {
         }
     }
 
-    fn begin(&mut self, now: Instant, prompt: &Prompt) {
+    /// The answer to this prompt begins.
+    pub(super) fn begin(&mut self, now: Instant, prompt: &Prompt) {
         self.running.go_on(now, &self.step);
         // Other routers send it about as much for each request.
         let all = 1.0 + f64::from(self.others.in_flight) / f64::from(self.in_flight.max(1));
         let prompt_seconds = all * self.prefill.seconds_for(prompt.work);
-        self.running.begin(prompt.ticket, prompt.tokens, prompt_seconds);
-    }
-
-    /// A streamed answer has so many tokens by now. That shows how long a step takes, and how much memory it needs.
-    pub(super) fn generated(&mut self, now: Instant, ticket: Ticket, tokens: u32) {
-        self.running.go_on(now, &self.step);
-        self.running.count(ticket, tokens);
-        if let Some((context_tokens, token)) = self.running.pace(ticket, tokens) {
-            self.pace.observe(context_tokens, token);
-        }
-    }
-
-    /// The same from an answer in one piece. If it is far shorter than the expected `length`, it shows little: the time
-    /// of its first token is only predicted.
-    pub(super) fn generated_at_once(&mut self, now: Instant, tokens: u32, routed: &Routed, length: f64) {
-        self.running.go_on(now, &self.step);
-        if f64::from(tokens) > (length / 2.0).max(1.0) {
-            let whole = now.saturating_duration_since(routed.routed).as_secs_f64();
-            let rest = Duration::from_secs_f64((whole - routed.terms.ttft_seconds()).max(0.3 * whole));
-            self.pace.observe(self.context_tokens(0.0).midpoint(routed.context_tokens), rest / (tokens - 1));
-        }
+        let unseen_tokens = (!prompt.streamed).then(|| self.scale.of(prompt.own_tokens.into()));
+        self.running.begin(prompt.ticket, prompt.tokens, prompt_seconds, unseen_tokens);
     }
 
     /// Removes a request that has ended.
@@ -261,7 +249,7 @@ impl Endpoint {
         let freed = self.prefixes.remove(ticket);
         self.waiting.leave(now, ticket);
         self.running.go_on(now, &self.step);
-        self.freed.allocate(self.running.end(ticket));
+        self.freed.allocate(self.running.end(ticket) + self.preempted.end(ticket));
         self.in_flight = self.in_flight.saturating_sub(1);
         if let Some((prompt, tokens)) = freed {
             // What running answers have generated is allocated when they end.
@@ -269,16 +257,17 @@ impl Endpoint {
         }
         self.arrivals.limit(self.in_flight);
         self.waiting.answer_ended(self.in_flight > 0);
+        self.presume(now);
     }
 
     pub(super) fn load(&self, now: Instant) -> Load {
         Load {
             in_flight: self.in_flight,
-            waiting: self.waiting.count(),
+            waiting: self.waiting.count().saturating_add(self.preempted.count()),
             wait_seconds: self.waiting.seconds(now),
             least_wait_seconds: self.waiting.least_seconds(now),
             adapter: self.adapter,
-            held_tokens: (self.scale.of(self.prefixes.own_tokens() as f64) + self.running.generated()) as u64,
+            held_tokens: (self.scale.of(self.prefixes.own_tokens() as f64) + self.generated_by_all()) as u64,
         }
     }
 
@@ -293,35 +282,6 @@ impl Endpoint {
             self.cache_size.fade(elapsed);
             self.lost.fade(elapsed);
             self.at = now;
-        }
-    }
-
-    /// Learns the endpoint's speed from the first token of a request.
-    pub(super) fn learn(&mut self, prefill: Prefill, routed: &Routed, priors: &Priors) {
-        let Prefill { took, whole, computed } = prefill;
-        let terms = &routed.terms;
-        let beyond = |took: Duration, seconds: f64| {
-            took.saturating_sub(Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or_default())
-        };
-        let load_start = priors.load_start_ms / 1e3;
-        match (terms.local_tokens, terms.peer_tokens) {
-            (0, 0) if !routed.may_block => {
-                // Its own step, and on average half of the one that was under way.
-                let steps_seconds = 1.5 * self.step_seconds();
-                let work = computed.map(|tokens| priors.work(routed.tokens, tokens));
-                self.rates.prefill.observe_between(work, beyond(took, steps_seconds));
-            }
-            // A load behind a queue is hidden by the wait, and loads from two sources cannot be told apart. Others may
-            // overtake a request while it loads, so the time since its routing counts.
-            (tokens @ 1.., 0) if routed.alone => {
-                self.rates.local.observe(tokens, beyond(whole, load_start + terms.prefill_seconds));
-            }
-            // A request that was overtaken took longer than its fetch. It would make links look slower than they are,
-            // and leave them idle.
-            (0, tokens @ 1..) if routed.alone && routed.links_free && took == whole => {
-                self.rates.peer.observe(tokens, beyond(took, load_start + terms.prefill_seconds));
-            }
-            _ => {}
         }
     }
 }

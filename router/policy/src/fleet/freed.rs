@@ -52,10 +52,12 @@ impl Freed {
         Some(prefix.in_use + self.allocated - prefix.allocated)
     }
 
-    /// Length of a prefix that was freed, and ends in these `tokens`, beyond half of the last. Also the tokens that
-    /// were allocated since.
-    pub(super) fn find(&self, prompt: &Beginning, tokens: Range<u32>) -> Option<(u32, f64)> {
-        let found = |length| Some((length, self.allocated - self.get(prompt, length)?.allocated));
+    /// Length of a prefix that was freed, and ends in these `tokens`, beyond half of the last. Also the parts of its
+    /// age: the tokens that were in use then, and those that were allocated since.
+    pub(super) fn find(&self, prompt: &Beginning, tokens: Range<u32>) -> Option<(u32, [f64; 2])> {
+        let found = |length| {
+            self.get(prompt, length).map(|prefix| (length, [prefix.in_use, self.allocated - prefix.allocated]))
+        };
         Self::lengths(tokens).take(2).find_map(found)
     }
 

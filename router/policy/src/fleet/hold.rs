@@ -5,14 +5,15 @@
 //! first, and what is cached now may be evicted by its turn. So requests wait in a [`Line`](crate::Line), and each
 //! endpoint's queue is kept just long enough that it is never idle.
 //!
-//! A request whose prefix is in use at an endpoint does not wait for its turn. Now it needs little memory and computing
-//! there; later it would need all of both, at the expense of everybody who waits. Nor does one that finds
-//! its context where memory is reserved for that.
+//! A request whose prefix is in use at an endpoint does not wait for its turn, unless it is places that are scarce there. Now
+//! it needs little memory and computing there; later it would need all of both, at the expense of everybody who waits. Nor
+//! does one wait that finds its context where memory is reserved for that.
 
 use std::time::{Duration, Instant};
 
 use super::Fleet;
 use super::decide::{Snapshot, Weighed, answering};
+use crate::score::Scarce;
 use crate::{Ask, Candidate, Considered, Hold, Policy, Waited};
 
 /// A request is sent if it would wait for room no longer than this share of the time that it was held. So none is held
@@ -44,17 +45,19 @@ impl Fleet {
         let picked = self.pick(considered, None, 0)?;
         let everywhere = snapshots.iter().map(|snapshot| snapshot.shared_tokens).min()?;
         let hold = Hold { shared_tokens: everywhere.saturating_add(ask.tokens / 2) };
-        if snapshots[picked].shared_tokens > hold.shared_tokens {
+        let Snapshot { shared_tokens, crowding, .. } = snapshots[picked];
+        if shared_tokens > hold.shared_tokens && crowding.scarce != Scarce::Places {
             return None;
         }
         let fill_max = weighed.fill_max(picked);
+        let within = self.reserve_within(&weighed);
         // Once the first in line has waited for too long, nothing is reserved: all wait equally long.
-        let reserves = fill_max < 1.0 && waited.first.unwrap_or(waited.own) < self.reserve_within;
+        let reserves = fill_max < 1.0 && waited.first.unwrap_or(waited.own) < within;
         if reserves && considered[picked].terms.computed_tokens < (ask.tokens - everywhere) / 2 {
             return None;
         }
         let takes_reserve = |snapshot: &Snapshot<'_, '_>| {
-            let allowed = fill_max + (1.0 - fill_max) * waited.own.div_duration_f64(self.reserve_within);
+            let allowed = fill_max + (1.0 - fill_max) * waited.own.div_duration_f64(within);
             snapshot.in_flight > 1 && snapshot.crowding.fill > allowed
         };
         let is_held = waited.first.is_some()

@@ -43,6 +43,13 @@ impl Prefixes {
         ask.beginning.shared_tokens(neighbours.map(|prompt| &prompt.beginning)).min(ask.tokens)
     }
 
+    /// Those of these prompts that have the same leading `tokens` as the request's.
+    pub(super) fn sharing(&self, ask: &Ask, tokens: u32) -> usize {
+        let shares = |prompt: &Prompt| ask.beginning.shared_tokens([&prompt.beginning].into_iter()) >= tokens;
+        let (before, behind) = self.sorted.split_at(self.place(&ask.beginning));
+        before.len() - before.partition_point(|prompt| !shares(prompt)) + behind.partition_point(shares)
+    }
+
     /// Adds a prompt. Returns those of its tokens that no other one has.
     pub(super) fn add(&mut self, ticket: Ticket, ask: &Ask) -> u32 {
         let place = self.place(&ask.beginning);
@@ -121,6 +128,9 @@ mod tests {
                 let new = ask(space, digits.iter().fold(0, |path, digit| 10 * path + digit));
                 let known = chunks_of(&new).iter().filter(|chunk| chunks.contains(chunk)).count();
                 prop_assert_eq!(prefixes.shared_tokens(&new) as usize, 10 * known);
+                let first = chunks_of(&new)[0];
+                let sharing = there.values().filter(|other| chunks_of(other)[0] == first).count();
+                prop_assert_eq!(prefixes.sharing(&new, 10), sharing);
                 prefixes.add(Ticket(ticket), &new);
                 there.insert(ticket, new);
             }

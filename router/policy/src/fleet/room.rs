@@ -1,24 +1,28 @@
 //! How much an endpoint can run at the same time: its number of requests is limited, and so is its KV memory.
 //!
-//! Many engines say how much fits into their memory. Other limits are not known. But if a request waits for much longer
-//! than the prompts ahead of it take, then the endpoint is full with what runs there. That is forgotten after a minute, in
-//! case there was another reason.
+//! Many engines say how much fits into their memory, and some how many [places](crate::Places) they have. Otherwise, if a
+//! request waits for much longer than the prompts ahead of it take, then the endpoint is full with what runs there. That is
+//! forgotten after a minute, in case there was another reason.
 //!
 //! Endpoints of a model usually have the same limits. So what one has shown counts for all, until they run more: otherwise,
 //! the others would get its requests until they are overfull.
 //!
-//! The wait of a non-streamed answer is never seen. All that is known then is that an endpoint with more requests than the
-//! others is more likely to have no place left.
+//! The wait of a non-streamed answer is never seen. If the endpoint has not told its places, all that is known then is
+//! that with more requests than the others, it is more likely to have none left.
 
 use std::time::{Duration, Instant};
 
-use crate::score::Crowding;
+use crate::score::{Crowding, Scarce};
 
 /// What was learnt about an endpoint's limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Room {
     /// Tokens for which there is KV memory; 0 if that is unknown.
     memory_tokens: f64,
+    /// Requests that it has told to run at most.
+    places: Option<f64>,
+    /// Tokens of the requests that run.
+    running_tokens: f64,
     pub(super) seen: Seen,
     /// When a request last waited for too long.
     late: Option<Instant>,
@@ -58,6 +62,11 @@ pub(super) struct Demand {
 impl Held {
     const UNLIMITED: Self = Self { requests: f64::INFINITY, tokens: f64::INFINITY };
 
+    /// With one more request, of so many tokens.
+    pub(super) fn with(self, tokens: f64) -> Self {
+        Self { requests: self.requests + 1.0, tokens: self.tokens + tokens }
+    }
+
     fn max(self, other: Self) -> Self {
         Self { requests: self.requests.max(other.requests), tokens: self.tokens.max(other.tokens) }
     }
@@ -87,7 +96,7 @@ impl Seen {
         }
         // Each doubling of the places is equally likely. So the chance that there are too few grows with the surplus, and
         // so does the wait if there are.
-        let surplus = (requests / mean.max(PLACES[0]) - 1.0).max(0.0);
+        let surplus = ((requests + 1.0) / (mean + 1.0).max(PLACES[0]) - 1.0).max(0.0);
         surplus.powi(2) / 2.0 / (PLACES[1] / PLACES[0]).ln()
     }
 }
@@ -114,6 +123,7 @@ impl Room {
                 may_lack_a_place || running.tokens > Self::LEAST.tokens
             }
         };
+        self.running_tokens = running.tokens;
         let Seen { full, most } = &mut self.seen;
         *most = most.max(running);
         if late_tokens.is_some_and(shows_a_limit) {
@@ -123,7 +133,7 @@ impl Room {
                 *full = Some(running);
             }
         } else if self.late.is_some_and(|late| now.saturating_duration_since(late) > Self::FORGOTTEN) {
-            *self = Self { memory_tokens: self.memory_tokens, ..Self::default() };
+            (self.seen, self.late) = Default::default();
         } else if let Some(full) = full {
             *full = full.max(running);
         }
@@ -131,6 +141,16 @@ impl Room {
 
     pub(super) fn set_memory(&mut self, tokens: u64) {
         self.memory_tokens = tokens as f64;
+    }
+
+    pub(super) fn set_places(&mut self, places: Option<u32>) {
+        self.places = places.map(f64::from);
+    }
+
+    /// Whether so much can run at the same time, for all that the endpoint has told.
+    pub(super) fn has(&self, held: Held) -> bool {
+        self.places.is_none_or(|places| held.requests <= places)
+            && self.memory_tokens().is_none_or(|tokens| held.tokens <= tokens)
     }
 
     /// Tokens for which there is KV memory; `None` if that is unknown.
@@ -152,14 +172,23 @@ impl Room {
         // In a long queue, the answers ahead of it grow to their whole length before it has its turn.
         let answers = (ends / running.max(others - ends)).max(fill - 1.0);
         let added = added_tokens / limits.tokens;
-        Crowding { fill, added, answers, unseen_answers: 0.0, may_block: for_a_place > 0.0 || fill > 0.95 }
+        let may_block = for_a_place > 0.0 || fill > 0.95;
+        let memory_used = self.running_tokens / limits.tokens;
+        let scarce = if running / limits.requests > memory_used {
+            Scarce::Places
+        } else if memory_used > Self::NEARLY_FULL {
+            Scarce::Memory
+        } else {
+            Scarce::Nothing
+        };
+        Crowding { fill, added, answers, unseen_answers: 0.0, may_block, scarce }
     }
 
     /// The places and the memory that the endpoint is taken to have.
     fn limits(&self, all: &Seen) -> Held {
         let full = self.seen.full.or(all.full.map(|full| full.max(self.seen.most)));
         let Held { requests, tokens } = full.unwrap_or(Held::UNLIMITED);
-        let places = if requests < Self::LEAST.requests { f64::INFINITY } else { requests };
+        let places = self.places.unwrap_or(if requests < Self::LEAST.requests { f64::INFINITY } else { requests });
         if self.memory_tokens > 0.0 {
             return Held { requests: places, tokens: self.memory_tokens };
         }

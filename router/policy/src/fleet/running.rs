@@ -28,11 +28,28 @@ pub(super) struct Running {
 #[derive(Clone, Copy, Debug)]
 struct Answer {
     prompt_tokens: f64,
+    /// If it is not streamed: the memory that its prompt takes beside the others.
+    unseen_tokens: Option<f64>,
+    was_stopped: bool,
     since: Instant,
     /// The endpoint's totals at that time.
     then: Total,
     /// [`Total::steps`], less the tokens that it has.
     begun_steps: f64,
+}
+
+/// An answer that is not streamed, and stands still.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stopped {
+    answer: Answer,
+    pub(super) generated: f64,
+}
+
+impl Stopped {
+    /// Tokens for which it needs memory to go on.
+    pub(super) fn tokens(&self) -> f64 {
+        self.answer.unseen_tokens.unwrap_or(0.0) + self.generated
+    }
 }
 
 /// What has happened at the endpoint so far.
@@ -99,13 +116,40 @@ impl Running {
     }
 
     /// An answer begins. `prompt_seconds`: predicted duration of the prompts that were computed since the last one.
-    pub(super) fn begin(&mut self, ticket: Ticket, tokens: u32, prompt_seconds: f64) {
+    /// `unseen_tokens`: as in [`Answer`].
+    pub(super) fn begin(&mut self, ticket: Ticket, tokens: u32, prompt_seconds: f64, unseen_tokens: Option<f64>) {
         self.total.prompt_seconds += prompt_seconds;
-        let prompt_tokens = f64::from(tokens);
-        let answer = Answer { prompt_tokens, since: self.at, then: self.total, begun_steps: self.total.steps };
+        let (prompt_tokens, begun_steps) = (f64::from(tokens), self.total.steps);
+        self.insert(
+            ticket,
+            Answer { prompt_tokens, unseen_tokens, was_stopped: false, since: self.at, then: self.total, begun_steps },
+        );
+    }
+
+    fn insert(&mut self, ticket: Ticket, answer: Answer) {
         self.answers.insert(ticket, answer);
-        self.prompt_tokens += prompt_tokens;
-        self.begun_steps += self.total.steps;
+        self.prompt_tokens += answer.prompt_tokens;
+        self.begun_steps += answer.begun_steps;
+    }
+
+    /// Whether the last of several answers could stand still without anybody seeing it.
+    pub(super) fn may_preempt(&self) -> bool {
+        self.answers.len() > 1 && self.answers.last_key_value().is_some_and(|(_, last)| last.unseen_tokens.is_some())
+    }
+
+    /// Stops the last answer.
+    pub(super) fn preempt(&mut self) -> Option<(Ticket, Stopped)> {
+        let (&ticket, &answer) = self.answers.last_key_value()?;
+        Some((ticket, Stopped { answer, generated: self.end(ticket) }))
+    }
+
+    pub(super) fn resume(&mut self, ticket: Ticket, Stopped { answer, generated }: Stopped) {
+        self.insert(ticket, Answer { begun_steps: self.total.steps - generated, was_stopped: true, ..answer });
+    }
+
+    /// Whether an answer has begun, and was never stopped.
+    pub(super) fn has_run_through(&self, ticket: Ticket) -> bool {
+        self.answers.get(&ticket).is_some_and(|answer| !answer.was_stopped)
     }
 
     /// An answer has so many tokens by now.
@@ -157,9 +201,9 @@ mod tests {
         let start = Instant::now();
         let at = |seconds: f64| start + Duration::from_secs_f64(seconds);
         let mut running = Running::new(start);
-        running.begin(Ticket(1), 1000, 0.0);
+        running.begin(Ticket(1), 1000, 0.0, None);
         running.advance(at(1.0), &STEP, 0.0);
-        running.begin(Ticket(2), 1000, 0.0);
+        running.begin(Ticket(2), 1000, 0.0, None);
         running.advance(at(2.0), &STEP, 0.0);
         let tokens = [running.context_tokens(0.0), running.generated()];
         assert_eq!(tokens.map(f64::round), [2030.0, 30.0], "20 and 10 tokens were generated");
@@ -174,9 +218,9 @@ mod tests {
     fn the_pace_is_that_since_the_first_token_without_other_prompts() {
         let start = Instant::now();
         let mut running = Running::new(start);
-        running.begin(Ticket(1), 1000, 5.0);
+        running.begin(Ticket(1), 1000, 5.0, None);
         running.advance(start + Duration::from_secs(1), &STEP, 0.0);
-        running.begin(Ticket(2), 1000, 0.5);
+        running.begin(Ticket(2), 1000, 0.5, None);
         running.advance(start + Duration::from_secs(2), &STEP, 0.0);
         let (context, token) = running.pace(Ticket(1), 16).unwrap();
         assert_eq!(token, Duration::from_millis(100), "1.5 s for 15 tokens");

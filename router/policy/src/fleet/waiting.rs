@@ -163,17 +163,20 @@ impl WaitingPrompts {
         Some((all.saturating_sub(unseen), begun))
     }
 
-    /// Removes the next prompt if its answer is not streamed and should have begun by now. Those behind a streamed
-    /// answer cannot begin before its first token is seen.
-    pub(super) fn presume_first_token(&mut self, now: Instant) -> Option<Prompt> {
+    /// The next prompt, if its answer is not streamed, and should have begun by now if there is room for it. Those behind a
+    /// streamed answer cannot begin before its first token is seen.
+    pub(super) fn next_unseen(&self, now: Instant) -> Option<&Prompt> {
         let next = self.prompts.front().filter(|next| self.has_answered && !next.streamed)?;
         let turn = next.loaded.max(self.busy_since + Duration::from_secs_f64(self.unseen_seconds));
-        if turn + Duration::from_secs_f64(next.prefill_seconds) > now {
-            return None;
-        }
+        (turn + Duration::from_secs_f64(next.prefill_seconds) <= now).then_some(next)
+    }
+
+    /// Removes that prompt.
+    pub(super) fn presume_first_token(&mut self) -> Option<Prompt> {
+        let next = self.prompts.pop_front()?;
         // With a step for each, a queue that gets several prompts in a step would seem to grow forever.
         self.unseen_seconds += next.computing_seconds;
-        self.prompts.pop_front()
+        Some(next)
     }
 
     /// Removes a request whose first token was not seen. If it was behind another one, the start time of that one is

@@ -84,6 +84,15 @@ fn a_request_whose_prefix_is_in_use_does_not_wait_for_its_turn() {
 }
 
 #[test]
+fn where_places_are_scarce_a_prefix_in_use_is_no_reason_to_go_ahead() {
+    let mut router = Router::found_full(Policy::Weft);
+    let mut endpoints = ["a", "b"].map(|name| Candidate { places: Some(3), memory_tokens: 99_000, ..candidate(name) });
+    endpoints[0].device_tokens = 6_000;
+    let waited = Waited { own: Duration::ZERO, first: Some(Duration::ZERO) };
+    assert!(router.fleet.holds(router.now, &about(2), &endpoints, waited).is_some());
+}
+
+#[test]
 fn a_request_is_not_held_forever() {
     let mut router = Router::found_full(Policy::Weft);
     assert_eq!([10, 60].map(|seconds| router.holds(10, seconds, true)), [true, false]);

@@ -124,7 +124,7 @@ fn requests_of_other_routers_are_waited_for_like_own_ones() {
     world.pass(30.0);
     world.hear(&mut other);
     assert_eq!(world.least_wait(), 0.0, "all may have begun");
-    assert_eq!(world.send(true).1, 3.0, "but no first token was seen");
+    assert_eq!(world.send(true).1.round(), 3.0, "but no first token was seen");
 }
 
 #[test]

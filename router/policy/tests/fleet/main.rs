@@ -11,7 +11,9 @@ mod hand_over;
 mod hold;
 mod in_one_piece;
 mod memory;
+mod speeds;
 mod two_routers;
+mod unseen;
 
 use std::time::Duration;
 
@@ -39,6 +41,7 @@ fn candidate(name: &str) -> Candidate<'static> {
         device_tokens: 0,
         reported: true,
         memory_tokens: 0,
+        places: None,
         tier_tokens: 0,
         nodes: &[],
     }

@@ -76,7 +76,7 @@ pub(crate) struct FleetArgs {
     /// ones mostly show how a fleet starts. [default: 600; with `--processes`, 60]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=86_400))]
     seconds: Option<u32>,
-    /// Setting `admission.reserve_within` of weft's routers, in seconds.
+    /// Setting `admission.reserve_within` of weft's routers, in seconds; 0 for its default.
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     reserve_within: u64,
 }

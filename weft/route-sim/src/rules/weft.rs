@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use weft_policy::{Candidate, Fleet, Hold, Pauses, Policy, Priors, Source, Ticket, Waited, turn};
+use weft_policy::{Candidate, Fleet, Gauges, Hold, Pauses, Places, Policy, Priors, Source, Ticket, Waited, turn};
 use weft_types::{EndpointId, NodeId};
 
 use super::sent::Sent;
@@ -20,6 +20,8 @@ pub(super) struct Weft {
     exchanged_s: [f64; 2],
     endpoints: Vec<EndpointId>,
     nodes: Vec<NodeId>,
+    /// For each router and replica: what its gauges have shown, and when they are read next.
+    places: Vec<Vec<(Places, f64)>>,
     /// The requests in flight, by their numbers.
     booked: HashMap<usize, Booked>,
     /// What the routers know of pausing sessions, which they tell each other.
@@ -64,6 +66,7 @@ impl Weft {
             exchanged_s: [0.0; 2],
             endpoints: (0..setup.replicas).map(endpoint).collect(),
             nodes: (0..setup.nodes()).map(node).collect(),
+            places: vec![vec![Default::default(); setup.replicas]; setup.routers],
             booked: HashMap::new(),
             pauses: Pauses::default(),
             origin: Instant::now(),
@@ -141,10 +144,22 @@ impl Weft {
                 } else {
                     0
                 },
+                places: self.places[view.router][replica].0.get(),
                 tier_tokens: view.setup.tier_tokens(),
                 nodes,
             })
             .collect()
+    }
+
+    /// Reads the gauges of a replica, unless that was done lately.
+    fn read_gauges(&mut self, view: &View<'_>, replica: usize) {
+        let (places, next_s) = &mut self.places[view.router][replica];
+        if view.setup.tells_memory && view.now_s >= *next_s {
+            let engine = &view.engines[replica];
+            let memory_used = engine.used_blocks as f64 / engine.capacity_blocks as f64;
+            places.read(Gauges { running: engine.running, waiting: engine.queued, memory_used });
+            *next_s = view.now_s + Places::READ_EVERY.as_secs_f64();
+        }
     }
 
     fn others(&mut self, from: usize) -> impl Iterator<Item = &mut Fleet> {
@@ -164,6 +179,9 @@ impl Rule for Weft {
         let decision = decided.expect("some endpoint is usable");
         let picked = &decision.considered[decision.picked];
         let replica = self.endpoints.iter().position(|endpoint| *endpoint == picked.endpoint).unwrap_or(0);
+        if !ask.streamed && picked.in_flight >= Places::LEAST {
+            self.read_gauges(view, replica);
+        }
         let guessed_tokens = self.sent.as_ref().map_or(0, |sent| sent.add(view, replica));
         let booked =
             Booked { router: view.router, replica, ticket: decision.ticket, tokens: ask.tokens, guessed_tokens };

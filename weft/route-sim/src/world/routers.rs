@@ -87,6 +87,7 @@ impl World<'_> {
         EngineView {
             serves: self.setup.serves(replica, self.now_s),
             in_flight: in_flight[router],
+            running: u32::try_from(engine.running()).unwrap_or(u32::MAX),
             queued: u32::try_from(engine.waiting()).unwrap_or(u32::MAX),
             waiting_tokens: backlog.tokens,
             wait_s: backlog.wait_s(self.now_s),

@@ -1,0 +1,113 @@
+//! What an engine has room for, as far as it has said or shown that. It does not change while the engine runs.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use weft_policy::{Gauges, Places};
+
+/// The size of an engine's KV memory, and its number of places.
+#[derive(Debug)]
+pub struct Limits {
+    /// 0: it does not say so; [`Limits::UNREAD`]: it was not asked yet.
+    memory_tokens: AtomicU64,
+    /// 0: unknown.
+    places: AtomicU32,
+    /// What its gauges have shown; `None`: it has none that are of use.
+    shown: Mutex<Option<Places>>,
+    are_gauges_wanted: AtomicBool,
+}
+
+impl Limits {
+    const UNREAD: u64 = u64::MAX;
+
+    /// Tokens that fit into the engine's KV memory; 0 if that is unknown.
+    pub fn memory_tokens(&self) -> u64 {
+        Some(self.memory_tokens.load(Ordering::Relaxed)).filter(|tokens| *tokens != Self::UNREAD).unwrap_or(0)
+    }
+
+    /// Requests that it runs at most at the same time; `None` if that is unknown.
+    pub fn places(&self) -> Option<u32> {
+        Some(self.places.load(Ordering::Relaxed)).filter(|places| *places > 0)
+    }
+
+    /// Records that it was sent a request whose answer is not streamed, beside so many others. Only its gauges can show
+    /// whether that one has a place.
+    pub fn sent_unseen(&self, beside: u32) {
+        // Written only once, since every request reads the limits.
+        if beside >= Places::LEAST && !self.are_gauges_wanted.load(Ordering::Relaxed) {
+            self.are_gauges_wanted.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether such a request has come since the last call, and the engine may have gauges.
+    pub(crate) fn take_gauges_wanted(&self) -> bool {
+        self.are_gauges_wanted.swap(false, Ordering::Relaxed) && self.shown.lock().is_some()
+    }
+
+    /// Whether the engine has yet to say how large its KV memory is.
+    pub(crate) fn is_unread(&self) -> bool {
+        self.memory_tokens.load(Ordering::Relaxed) == Self::UNREAD
+    }
+
+    /// Records how many tokens fit into the engine's KV memory; 0: it does not say so.
+    pub(crate) fn set_memory(&self, tokens: u64) {
+        self.memory_tokens.store(tokens, Ordering::Relaxed);
+    }
+
+    /// Records the number of places that the engine says it has.
+    pub(crate) fn set_places(&self, places: u32) {
+        *self.shown.lock() = None;
+        self.places.store(places, Ordering::Relaxed);
+    }
+
+    /// Learns from its gauges; `None`: it has none.
+    pub(crate) fn read(&self, gauges: Option<Gauges>) {
+        let mut shown = self.shown.lock();
+        if let (Some(places), Some(gauges)) = (shown.as_mut(), gauges) {
+            places.read(gauges);
+            self.places.store(places.get().unwrap_or(0), Ordering::Relaxed);
+        } else {
+            *shown = None;
+        }
+    }
+
+    /// The engine may have been restarted with other limits.
+    pub(super) fn forget(&self) {
+        *self.shown.lock() = Some(Places::default());
+        self.places.store(0, Ordering::Relaxed);
+        self.set_memory(Self::UNREAD);
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            memory_tokens: Self::UNREAD.into(),
+            places: 0.into(),
+            shown: Mutex::new(Some(Places::default())),
+            are_gauges_wanted: false.into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gauges_are_read_only_while_they_can_show_something() {
+        let limits = Limits::default();
+        let are_read_after = |beside| {
+            limits.sent_unseen(beside);
+            limits.take_gauges_wanted()
+        };
+        assert_eq!([7, 8, 0].map(are_read_after), [false, true, false]);
+        limits.read(None);
+        assert!(!are_read_after(8), "it has none");
+        limits.forget();
+        assert!(are_read_after(8), "it may be another program now");
+        limits.set_places(32);
+        limits.read(None);
+        assert_eq!((are_read_after(8), limits.places()), (false, Some(32)));
+    }
+}

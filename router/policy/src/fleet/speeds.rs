@@ -1,0 +1,93 @@
+//! What answers show of an endpoint's speeds: first tokens how fast it computes and loads prompts, the others how long its
+//! steps take.
+
+use std::time::{Duration, Instant};
+
+use super::Routed;
+use super::endpoint::Endpoint;
+use crate::{Priors, Ticket};
+
+/// Measurement of an endpoint's speed, from a first token.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Prefill {
+    /// Time since the request's turn came, or since it was routed if that was later.
+    pub(super) took: Duration,
+    /// Time since the request was routed.
+    pub(super) whole: Duration,
+    /// Least and most tokens that may have been computed.
+    pub(super) computed: [u32; 2],
+}
+
+impl Endpoint {
+    /// A streamed answer has so many tokens by now. That shows how long a step takes, and how much memory it needs.
+    pub(super) fn generated(&mut self, now: Instant, ticket: Ticket, tokens: u32) {
+        self.running.go_on(now, &self.step);
+        self.running.count(ticket, tokens);
+        if let Some((context_tokens, token)) = self.running.pace(ticket, tokens) {
+            self.pace.observe(context_tokens, token);
+        }
+    }
+
+    /// The same from an answer in one piece. The time of its first token is only predicted. So it shows little if it is far
+    /// shorter than the expected `length`, or may have waited for room.
+    pub(super) fn generated_at_once(
+        &mut self,
+        now: Instant,
+        ticket: Ticket,
+        tokens: u32,
+        routed: &Routed,
+        length: f64,
+    ) {
+        self.running.go_on(now, &self.step);
+        let may_have_waited = routed.may_block || !self.running.has_run_through(ticket);
+        if f64::from(tokens) > (length / 2.0).max(1.0) && !(may_have_waited && self.pace.is_known()) {
+            let whole = now.saturating_duration_since(routed.routed).as_secs_f64();
+            let rest = Duration::from_secs_f64((whole - routed.terms.ttft_seconds()).max(0.3 * whole));
+            self.pace.observe(self.context_tokens(0.0).midpoint(routed.context_tokens), rest / (tokens - 1));
+        }
+    }
+
+    /// Learns from the first token of a request.
+    pub(super) fn learn(&mut self, prefill: Prefill, routed: &Routed, priors: &Priors) {
+        let Prefill { took, whole, computed } = prefill;
+        let terms = &routed.terms;
+        let loading = |took| beyond(took, priors.load_start_ms / 1e3 + terms.prefill_seconds);
+        match (terms.local_tokens, terms.peer_tokens) {
+            (0, 0) if !routed.may_block => {
+                // Its own step, and on average half of one that was under way.
+                let steps = if routed.alone && routed.beside_others { 1.5 } else { 1.0 };
+                let work = computed.map(|tokens| priors.work(routed.tokens, tokens));
+                self.learn_computing(work, beyond(took, steps * self.step_seconds()));
+            }
+            // A load behind a queue is hidden by the wait, and loads from two sources cannot be told apart. Others may
+            // overtake a request while it loads, so the time since its routing counts.
+            (tokens @ 1.., 0) if routed.alone => self.rates.local.observe(tokens, loading(whole)),
+            // A request that was overtaken took longer than its fetch. It would make links look slower than they are,
+            // and leave them idle.
+            (0, tokens @ 1..) if routed.alone && routed.links_free && took == whole => {
+                self.rates.peer.observe(tokens, loading(took));
+            }
+            _ => {}
+        }
+    }
+
+    /// Learns from a prompt whose [work](Priors::work) was between `least` and `most`. If the time that it `took` is
+    /// consistent with the current rate, nothing changes.
+    fn learn_computing(&mut self, [least, most]: [u32; 2], took: Duration) {
+        let seconds = took.as_secs_f64();
+        let work = match [least, most].map(|work| self.rates.prefill.seconds_for(work)) {
+            [soonest, _] if seconds <= soonest => least,
+            [_, latest] if seconds >= latest => most,
+            _ => return,
+        };
+        // When a first token comes depends on the steps around it, which would drown less than a step of computing.
+        let step = self.step_seconds();
+        if self.prefill.seconds_for(work) >= step || seconds > Self::LATE_STEPS * step {
+            self.rates.prefill.observe(work, took);
+        }
+    }
+}
+
+fn beyond(took: Duration, seconds: f64) -> Duration {
+    took.saturating_sub(Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or_default())
+}
