@@ -111,7 +111,7 @@ impl Engines {
                     own.chain(&self.upstream.key).for_each(|key| key.read_again());
                 }
                 _ = rounds.tick(), if gauged.is_empty() => {
-                    for engine in self.known.values().filter(|engine| engine.endpoint.limits.take_gauges_wanted()) {
+                    for engine in self.known.values().filter(|engine| engine.endpoint.limits.take_wanted()) {
                         gauged.spawn(ask_gauges(self.upstream.clone(), Arc::clone(&engine.endpoint), Arc::clone(&places)));
                     }
                 }

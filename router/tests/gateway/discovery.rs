@@ -169,9 +169,9 @@ async fn engines_are_asked_how_large_their_memory_is() {
 }
 
 #[tokio::test]
-async fn gauges_show_the_places_of_an_engine_that_has_many_answers_in_one_piece() {
+async fn a_busy_engine_shows_its_memory_and_places_even_if_its_models_are_configured() {
     let mut engine = Engine::start().await;
-    let cluster = Cluster::of_roster(&[&engine], |_| {}).await;
+    let cluster = Cluster::of(&[&engine], |_| {}).await;
     let mut unanswered = Vec::new();
     for _ in 0..8 {
         unanswered.push((cluster.posting(CHAT, &chat("hello", false)), engine.asked().await));
@@ -181,7 +181,7 @@ async fn gauges_show_the_places_of_an_engine_that_has_many_answers_in_one_piece(
         engine.asked().await.answer_json("{}");
         answer.await.unwrap();
         let state: Value = serde_json::from_str(&cluster.admin("/state").await).unwrap();
-        state["endpoints"][0]["places"] == RUNNING
+        state["endpoints"][0]["places"] == RUNNING && state["endpoints"][0]["memory_tokens"] == MEMORY_TOKENS
     })
     .await;
 }

@@ -14,7 +14,7 @@ pub struct Limits {
     places: AtomicU32,
     /// What its gauges have shown; `None`: it has none that are of use.
     shown: Mutex<Option<Places>>,
-    are_gauges_wanted: AtomicBool,
+    is_wanted: AtomicBool,
 }
 
 impl Limits {
@@ -30,18 +30,19 @@ impl Limits {
         Some(self.places.load(Ordering::Relaxed)).filter(|places| *places > 0)
     }
 
-    /// Records that it was sent a request whose answer is not streamed, beside so many others. Only its gauges can show
-    /// whether that one has a place.
-    pub fn sent_unseen(&self, beside: u32) {
+    /// Records that it was sent a request beside so many others. Its limits matter once it is busy, even if it is never asked
+    /// for its models. And only its gauges can show whether an answer that is not `streamed` has a place.
+    pub fn sent(&self, streamed: bool, beside: u32) {
+        let is_wanted = if self.is_unread() { beside > 1 } else { !streamed && beside >= Places::LEAST };
         // Written only once, since every request reads the limits.
-        if beside >= Places::LEAST && !self.are_gauges_wanted.load(Ordering::Relaxed) {
-            self.are_gauges_wanted.store(true, Ordering::Relaxed);
+        if is_wanted && !self.is_wanted.load(Ordering::Relaxed) {
+            self.is_wanted.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Whether such a request has come since the last call, and the engine may have gauges.
-    pub(crate) fn take_gauges_wanted(&self) -> bool {
-        self.are_gauges_wanted.swap(false, Ordering::Relaxed) && self.shown.lock().is_some()
+    /// Whether a request since the last call has wanted to know more, and the engine may tell it.
+    pub(crate) fn take_wanted(&self) -> bool {
+        self.is_wanted.swap(false, Ordering::Relaxed) && (self.is_unread() || self.shown.lock().is_some())
     }
 
     /// Whether the engine has yet to say how large its KV memory is.
@@ -85,7 +86,7 @@ impl Default for Limits {
             memory_tokens: Self::UNREAD.into(),
             places: 0.into(),
             shown: Mutex::new(Some(Places::default())),
-            are_gauges_wanted: false.into(),
+            is_wanted: false.into(),
         }
     }
 }
@@ -95,17 +96,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gauges_are_read_only_while_they_can_show_something() {
+    fn an_engine_is_read_only_while_that_can_show_something() {
         let limits = Limits::default();
-        let are_read_after = |beside| {
-            limits.sent_unseen(beside);
-            limits.take_gauges_wanted()
+        let is_read_after = |streamed, beside| {
+            limits.sent(streamed, beside);
+            limits.take_wanted()
         };
+        assert_eq!([1, 2].map(|beside| is_read_after(true, beside)), [false, true]);
+        limits.set_memory(0);
+        assert!(!is_read_after(true, 8), "streams show the rest");
+        let are_read_after = |beside| is_read_after(false, beside);
         assert_eq!([7, 8, 0].map(are_read_after), [false, true, false]);
         limits.read(None);
         assert!(!are_read_after(8), "it has none");
         limits.forget();
         assert!(are_read_after(8), "it may be another program now");
+        limits.set_memory(5_000);
         limits.set_places(32);
         limits.read(None);
         assert_eq!((are_read_after(8), limits.places()), (false, Some(32)));

@@ -39,7 +39,7 @@ pub(super) async fn ask(upstream: Upstream, endpoint: Arc<Endpoint>, places: Arc
     (endpoint, looked_up.ok().flatten(), answer)
 }
 
-/// Reads an engine's gauges, as soon as one of the `places` is free.
+/// Reads an engine's limits and gauges, as soon as one of the `places` is free.
 pub(super) async fn ask_gauges(upstream: Upstream, endpoint: Arc<Endpoint>, places: Arc<Semaphore>) {
     let _place = places.acquire().await;
     // An engine that is too busy for that is read in the next round.

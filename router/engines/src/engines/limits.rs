@@ -35,7 +35,7 @@ pub(super) async fn read(upstream: &Upstream, endpoint: &Arc<Endpoint>) {
     }
 }
 
-/// Reads and records an engine's gauges.
+/// The same, and then the engine's gauges.
 pub(super) async fn read_gauges(upstream: &Upstream, endpoint: &Arc<Endpoint>) {
     read(upstream, endpoint).await;
     if let Some(metrics) = text(upstream, endpoint, "/metrics").await {

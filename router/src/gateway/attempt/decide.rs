@@ -72,9 +72,7 @@ impl Gateway {
         self.prompts.sent(prompt, served);
         self.send_hint(prompt.hint(model, served, &decision.considered[decision.picked], &routing.caller));
         let number = served.endpoint.number();
-        if !streamed {
-            served.endpoint.limits.sent_unseen(decision.considered[decision.picked].in_flight);
-        }
+        served.endpoint.limits.sent(*streamed, decision.considered[decision.picked].in_flight);
         let terms = *decision.terms();
         let was_avoided = decision.considered[decision.picked].avoided_seconds > 0.0;
         let reasons = Some(Reasons { decision, guessed, at: now });
