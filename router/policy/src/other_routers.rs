@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn what_usually_waits_for_another_router_is_expected_between_its_reports() {
-        let (mut others, now) = (OtherRouters::default(), Instant::now());
+        let mut others = OtherRouters::default();
+        let now = Instant::now();
         let e1 = "e1".parse::<EndpointId>().unwrap();
         let mut millis_after = |waits: &[f64]| {
             for wait_seconds in waits.iter().copied().cycle().take(600) {

@@ -119,7 +119,8 @@ impl Running {
     /// `unseen_tokens`: as in [`Answer`].
     pub(super) fn begin(&mut self, ticket: Ticket, tokens: u32, prompt_seconds: f64, unseen_tokens: Option<f64>) {
         self.total.prompt_seconds += prompt_seconds;
-        let (prompt_tokens, begun_steps) = (f64::from(tokens), self.total.steps);
+        let prompt_tokens = f64::from(tokens);
+        let begun_steps = self.total.steps;
         self.insert(
             ticket,
             Answer { prompt_tokens, unseen_tokens, was_stopped: false, since: self.at, then: self.total, begun_steps },
