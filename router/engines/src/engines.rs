@@ -29,7 +29,7 @@ use tracing::{info, warn};
 use weft_policy::Places;
 use weft_types::{EndpointId, EndpointSpec, Incarnation, Roster};
 
-use self::ask::{Answered, ask, ask_gauges};
+use self::ask::{Answered, ask, ask_limits};
 pub use self::engine::Engine;
 use crate::discovery::{FoundEngine, Sources};
 use crate::endpoint::{Endpoint, place, trimmed};
@@ -112,7 +112,7 @@ impl Engines {
                 }
                 _ = rounds.tick(), if gauged.is_empty() => {
                     for engine in self.known.values().filter(|engine| engine.endpoint.limits.take_wanted()) {
-                        gauged.spawn(ask_gauges(self.upstream.clone(), Arc::clone(&engine.endpoint), Arc::clone(&places)));
+                        gauged.spawn(ask_limits(self.upstream.clone(), Arc::clone(&engine.endpoint), Arc::clone(&places)));
                     }
                 }
                 Some(_) = gauged.join_next() => continue,

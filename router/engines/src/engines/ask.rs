@@ -39,11 +39,11 @@ pub(super) async fn ask(upstream: Upstream, endpoint: Arc<Endpoint>, places: Arc
     (endpoint, looked_up.ok().flatten(), answer)
 }
 
-/// Reads an engine's limits and gauges, as soon as one of the `places` is free.
-pub(super) async fn ask_gauges(upstream: Upstream, endpoint: Arc<Endpoint>, places: Arc<Semaphore>) {
+/// Reads an engine's limits or gauges, as soon as one of the `places` is free.
+pub(super) async fn ask_limits(upstream: Upstream, endpoint: Arc<Endpoint>, places: Arc<Semaphore>) {
     let _place = places.acquire().await;
     // An engine that is too busy for that is read in the next round.
-    let _ = timeout(WITHIN, limits::read_gauges(&upstream, &endpoint)).await;
+    let _ = timeout(WITHIN, limits::read_more(&upstream, &endpoint)).await;
 }
 
 async fn list(upstream: &Upstream, endpoint: &Arc<Endpoint>) -> ModelList {

@@ -35,10 +35,11 @@ pub(super) async fn read(upstream: &Upstream, endpoint: &Arc<Endpoint>) {
     }
 }
 
-/// The same, and then the engine's gauges.
-pub(super) async fn read_gauges(upstream: &Upstream, endpoint: &Arc<Endpoint>) {
-    read(upstream, endpoint).await;
-    if let Some(metrics) = text(upstream, endpoint, "/metrics").await {
+/// The same, or if that is known, the engine's gauges.
+pub(super) async fn read_more(upstream: &Upstream, endpoint: &Arc<Endpoint>) {
+    if endpoint.limits.is_unread() {
+        read(upstream, endpoint).await;
+    } else if let Some(metrics) = text(upstream, endpoint, "/metrics").await {
         endpoint.limits.read(gauges_of_vllm(&metrics, endpoint.data_rank()));
     }
 }
