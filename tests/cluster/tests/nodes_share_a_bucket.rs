@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::fs;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -76,7 +77,8 @@ impl Node {
 
     async fn engine(&self) -> NodeClient {
         let socket = self.folder.join("node.sock");
-        await_that("the node listens", || Ok(socket.exists().then_some(()))).unwrap();
+        // The socket's file is there before the node listens on it.
+        await_that("the node listens", || Ok(UnixStream::connect(&socket).ok())).unwrap();
         NodeClient::attach(engine(socket, BLOCK_BYTES as u64)).await.unwrap()
     }
 
