@@ -10,6 +10,7 @@ mod endpoint;
 mod evictions;
 mod freed;
 mod hand_over;
+mod held;
 mod hold;
 mod prefixes;
 mod reserve;
@@ -17,6 +18,7 @@ mod room;
 mod running;
 mod scale;
 mod scattered;
+mod seen;
 mod speeds;
 mod unseen;
 mod waiting;
@@ -93,7 +95,7 @@ struct Routed {
     beside_others: bool,
     /// A fetch could begin at once.
     links_free: bool,
-    /// Requests of other routers were ahead of it, so that the duration of its own prefill is unknown.
+    /// Requests of other routers may have been ahead of it, so that the duration of its own prefill is unknown.
     behind_others: bool,
     /// It may have waited for room, which says nothing about the endpoint's speed.
     may_block: bool,
@@ -236,8 +238,12 @@ impl Fleet {
         for (name, endpoint) in self.endpoints.entries_mut() {
             endpoint.advance(now, self.other_routers.load(now, name), &self.priors);
         }
-        let busy = self.endpoints.entries().iter().filter(|(_, endpoint)| endpoint.in_flight > 0);
-        busy.map(|(name, endpoint)| (name.clone(), endpoint.load(now))).collect()
+        let busy: Vec<_> = self.endpoints.entries().iter().filter(|(_, endpoint)| endpoint.in_flight > 0).collect();
+        let load = |(at, (name, endpoint)): (usize, &&(EndpointId, Endpoint))| {
+            let next = (busy.len() > 1).then(|| &busy[(at + 1) % busy.len()].1.prefixes);
+            (name.clone(), endpoint.load(now, next))
+        };
+        busy.iter().enumerate().map(load).collect()
     }
 
     /// Prompts that were sent since the report that ended with this number, at first 0, and that wait to be computed: to

@@ -13,10 +13,10 @@
 //! fetch(k)   = time to load cached tokens from the tiers of k's node, and from a peer what they lack
 //! prefill(k) = a step + adapter(k) + time to compute the new tokens
 //! answer(k)  = length · (empty step + time to read a token · (context that runs at k + prompt))
-//! others(k)  = (requests at k + 1 + 2 · 8 · those that wait) · prefill(k)
+//! others(k)  = (requests beside it at k + 1 + 2 · 8 · those that wait) · prefill(k)
 //!              + requests at k · length · time to read a token · prompt
 //! full(k)    = 2 · haste · room(k) + 64 · min(1, fill(k))⁴ · time to compute the new tokens
-//!              + (8 + 3 · haste) · expected wait for a place that is never seen, if the answer is not streamed
+//!              + (8 + 3 · haste) · expected wait for a place, while k may have a limit that is unknown
 //!              + 2 · 8 · (8 + haste) · min(1, fill(k) without the request)⁴ · twice(k) · answer(k)
 //! shared(k)  = followers / (followers + 1) of what computing a common prefix adds to first(k) and others(k)
 //! copies(k)  = tokens copied to k's node · time to compute a token, if copies fill 5 % of its tiers
@@ -29,6 +29,8 @@
 //! - The first token counts eight times, because nobody can read before it. *Haste* is the least time for the answer at
 //!   any endpoint, divided by the least time for the first token, and at most 100. With it, a first token that comes 10 %
 //!   later costs about as much as an answer that takes 10 % longer, even if answers are long.
+//! - *Requests beside it* are those at k, but the fuller k is, the nearer to the most at any endpoint. Otherwise, long prompts
+//!   would gather where few requests run, and wait there for memory.
 //! - For each request that waits at k, two more are likely to wait behind this one: queues that have formed grow. *Those
 //!   that wait* are counted by the time that their prompts take, so a queue of a few long prompts counts like one of many
 //!   short ones. If k gets several requests in each step, those of the last few steps count at least.
@@ -59,7 +61,7 @@
 //! reason. Endpoints of a model count as equally fast until their answers show a difference of a fifth. The first tokens of
 //! non-streamed answers are never seen: they are assumed to come as predicted, as far as there is room, but not before that
 //! of a streamed answer ahead. Without any streams, the speed of prompts follows from the duration of steps. Until its
-//! [`Places`] are known, an endpoint with more requests than the others is then taken to be nearer to its limit.
+//! [`Places`] are known, an endpoint with more requests than the others, and than any has run, may have none left.
 //! `docs/routing-study.md` compares the policy with others.
 //!
 //! Before that, [`Queue`] decides which requests are admitted at all, [`Fleet::holds`] whether one waits in the router

@@ -24,6 +24,8 @@ pub struct LinePlace(u64);
 pub struct Hold {
     /// It may go if an endpoint gets a prompt that has more than this many leading tokens in common with it.
     pub(crate) shared_tokens: u32,
+    /// Some endpoint has room for it: it waits only for the sake of others.
+    pub has_room: bool,
 }
 
 /// How long a request has been in its line.
@@ -102,7 +104,7 @@ mod tests {
         let mut line = Line::default();
         let [a, b, c, _, _] = [("a", 1), ("b", 2), ("c", 3), ("d", 1), ("e", 3)].map(|(name, document)| {
             let place = line.enter(Beginning::new(0, 100, [7, document].into()), name);
-            line.hold(place, Hold { shared_tokens: 150 });
+            line.hold(place, Hold { shared_tokens: 150, has_room: false });
             place
         });
         let mut leave = |place| line.leave(place).map(|(_, name)| *name).collect::<String>();

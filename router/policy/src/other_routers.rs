@@ -34,8 +34,8 @@ pub struct Load {
     pub least_wait_seconds: f64,
     /// Adapter of the last request that was sent there; `None` if it was for the base model.
     pub adapter: Option<u64>,
-    /// Tokens for which the requests need KV memory, without a prefix that all of them have: other routers' requests are
-    /// likely to have it, too. 0 if the router does not say.
+    /// Tokens for which the requests need KV memory, without a prefix that the router's requests have everywhere: those
+    /// of other routers are likely to have it, too. 0 if the router does not say.
     #[serde(default)]
     pub held_tokens: u64,
 }

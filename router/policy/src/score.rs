@@ -17,6 +17,8 @@ pub(crate) struct Outlook {
     pub(crate) prefix_tokens: u32,
     /// Later requests with that prefix that an endpoint can expect.
     pub(crate) followers: f64,
+    /// Most requests at any endpoint.
+    pub(crate) most_in_flight: f64,
 }
 
 /// What determines the cost of a request at an endpoint, apart from the request itself.
@@ -37,9 +39,8 @@ pub(crate) struct Standing {
     pub(crate) crowding: Crowding,
     /// Leading tokens that the prompt has in common with a request there.
     pub(crate) shared_tokens: u32,
-    /// The request's share of these among the requests there that have them, beyond its share where that is least. 0 unless
-    /// memory is short.
-    pub(crate) scattered_tokens: f64,
+    /// Tokens of a prefix that would take memory there, although it is in use elsewhere.
+    pub(crate) twice_tokens: f64,
     /// Seconds for loading the request's adapter.
     pub(crate) adapter_seconds: f64,
     /// Seconds until both links of the best fetch are free.
@@ -85,9 +86,6 @@ const BEHIND: f64 = 2.0;
 /// Weight of a token that is computed while memory is full, relative to the time that it takes.
 const EVICTS: f64 = 64.0;
 
-/// Weight of a request's share in a prefix that it keeps in memory: the others with that prefix follow it there.
-const SCATTERED: f64 = 2.0;
-
 impl Outlook {
     /// Most that haste counts. First tokens that come at once must not make everything else irrelevant.
     pub(crate) const HASTE_MAX: f64 = 100.0;
@@ -108,7 +106,7 @@ pub(crate) fn score(outlook: &Outlook, standing: &Standing, priors: &Priors) -> 
 }
 
 fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors) -> Terms {
-    let Outlook { tokens, length, haste, prefix_tokens, followers } = *outlook;
+    let Outlook { tokens, length, haste, prefix_tokens, followers, most_in_flight } = *outlook;
     let Standing { overlap, rates, step, in_flight, context_tokens, crowding, adapter_seconds, links, .. } = standing;
     // The last token is always computed, even if it is cached.
     let device = overlap.device_tokens.min(tokens.saturating_sub(1));
@@ -134,19 +132,21 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let wait_seconds = standing.wait + room_seconds;
 
     let answer_seconds = length * step.seconds(context_tokens + f64::from(tokens));
+    let fullness = crowding.fill.min(1.0).powi(4);
+    // An endpoint that is full with few requests is no better for long prompts than one with many: they would wait for memory.
+    let beside = in_flight + fullness * (most_in_flight - in_flight).max(0.0);
     // One more request is counted for those that come while the prompt is computed.
-    let delayed = in_flight + 1.0 + BEHIND * FIRST_TOKEN * standing.waiting;
+    let delayed = beside + 1.0 + BEHIND * FIRST_TOKEN * standing.waiting;
     // Steps take longer for all others, because they read its context, too.
     let others_seconds = delayed * prefill_seconds + in_flight * length * step.each * f64::from(tokens);
     // Engines begin requests in order, so those behind it wait for room, too.
     let behind_seconds = BEHIND * haste * room_seconds;
     let first_weight = FIRST_TOKEN + haste;
     let unseen_seconds = crowding.unseen_answers * length * step.seconds(*context_tokens);
-    let evicts_seconds = EVICTS * crowding.fill.min(1.0).powi(4) * computing_seconds;
+    let evicts_seconds = EVICTS * fullness * computing_seconds;
     // Of the memory that the request adds, this much is for a prefix that is in use elsewhere.
     let added_tokens = tokens.saturating_sub(standing.shared_tokens).max(1);
-    let twice_tokens = f64::from(prefix_tokens.saturating_sub(standing.shared_tokens));
-    let twice = crowding.added * (twice_tokens + SCATTERED * standing.scattered_tokens) / f64::from(added_tokens);
+    let twice = crowding.added * standing.twice_tokens / f64::from(added_tokens);
     let shortage = match crowding.scarce {
         Scarce::Places => 0.0,
         Scarce::Nothing | Scarce::Memory => (crowding.fill - crowding.added).min(1.0).powi(4),
@@ -197,14 +197,15 @@ mod tests {
             wait,
             crowding: Crowding::default(),
             shared_tokens: 0,
-            scattered_tokens: 0.0,
+            twice_tokens: 0.0,
             adapter_seconds: 0.0,
             links: 0.0,
             copies: 0.0,
         }
     }
 
-    const OUTLOOK: Outlook = Outlook { tokens: 4_000, length: 100.0, haste: 20.0, prefix_tokens: 0, followers: 0.0 };
+    const OUTLOOK: Outlook =
+        Outlook { tokens: 4_000, length: 100.0, haste: 20.0, prefix_tokens: 0, followers: 0.0, most_in_flight: 0.0 };
 
     /// Loads begin at once, and all tokens of a prompt take equally long.
     fn priors() -> Priors {
@@ -286,12 +287,24 @@ mod tests {
         let full = |fill, shared_tokens| {
             let cached = standing(Overlap { device_tokens: 3_000, ..Overlap::default() }, 0.0);
             let crowding = Crowding { fill, added: 0.1, ..Crowding::default() };
-            let standing = Standing { step: Step { empty: 0.05, each: 0.0 }, crowding, shared_tokens, ..cached };
+            let step = Step { empty: 0.05, each: 0.0 };
+            let twice_tokens = f64::from(3_000 - shared_tokens);
+            let standing = Standing { step, crowding, shared_tokens, twice_tokens, ..cached };
             score(&Outlook { prefix_tokens: 3_000, ..OUTLOOK }, &standing, &priors()).full_seconds
         };
         let twice = |fill| (full(fill, 0) - full(fill, 3_000)).round();
         assert_eq!(twice(1.1), 16.0 * 28.0 * 0.075 * 5.0, "7.5 % of the memory for 5 s");
         assert_eq!(twice(0.1), 0.0, "nothing else runs there");
+    }
+
+    #[test]
+    fn a_full_endpoint_spares_nobody_by_having_few_requests() {
+        let others = |fill, in_flight| {
+            let crowding = Crowding { fill, ..Crowding::default() };
+            let standing = Standing { crowding, in_flight, ..standing(Overlap::default(), 0.0) };
+            score(&Outlook { most_in_flight: 99.0, ..OUTLOOK }, &standing, &priors()).others_seconds
+        };
+        assert_eq!([others(0.0, 9.0), others(1.0, 9.0), others(0.0, 99.0)], [40.0, 400.0, 400.0]);
     }
 
     #[test]

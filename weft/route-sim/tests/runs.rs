@@ -234,9 +234,27 @@ fn counts_of_cached_tokens_do_not_make_prompts_move_where_some_are_evicted() {
 /// The engines can serve this load only if a document is not computed again for most questions about it.
 #[test]
 fn in_overload_questions_about_a_document_are_answered_together() {
-    let setup = fleet("3 L4, router alone");
-    let late = late_beside("gie", &setup, &traffic("documents").workload(&setup, 0.7, 600.0, 1));
-    assert!(late < 0.5, "{late}");
+    for name in ["3 L4, router alone", "3 L4, memory unknown"] {
+        let late = mostly_late_beside("gie", &fleet(name), traffic("documents"), 1.1, 600.0, 4);
+        assert!(late < 0.35, "{name}: {late}");
+    }
+}
+
+/// The system prompt takes a third of each engine's memory, once.
+#[test]
+fn routers_do_not_keep_to_their_own_engines_because_of_a_prefix_that_all_have() {
+    let setup = Setup { replicas: 8, routers: 2, unstreamed: 1.0, ..fleet("3 L4, router alone") };
+    let traffic = Traffic { system_tokens: 11_700, answer_tokens: 100.0, ..traffic("long system prompt") };
+    let late = mostly_late_beside("least-requests", &setup, traffic, 1.05, 250.0, 2);
+    assert!(late < 1.1, "{late}");
+}
+
+/// Each router knows of the others' prompts only after a tenth of a second, in which an H100 computes two.
+#[test]
+fn prompts_of_other_routers_do_not_make_an_engine_look_slow() {
+    let setup = fleet("8 H100, 3 routers");
+    let late = late_beside("gie", &setup, &traffic("nothing in common").workload(&setup, 1.1, 60.0, 1));
+    assert!(late < 1.15, "{late}");
 }
 
 /// Nobody knows where a long answer will end next.

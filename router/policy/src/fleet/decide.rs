@@ -9,7 +9,7 @@ use weft_types::EndpointId;
 use super::cache_size::CacheSize;
 use super::endpoint::Endpoint;
 use super::reserve::Lost;
-use super::room::Seen;
+use super::seen::Seen;
 use super::{Fleet, Routed};
 use crate::holders::Holders;
 use crate::rate::{Rate, Rates};
@@ -32,7 +32,9 @@ pub(super) struct Snapshot<'c, 'a> {
     pub(super) step: Step,
     /// Requests that the endpoint is answering, including those of other routers.
     pub(super) in_flight: u32,
-    /// Those of them that have no first token yet.
+    /// Those of other routers.
+    pub(super) of_others: u32,
+    /// Those that have no first token yet.
     pub(super) waiting: u32,
     /// Seconds until their prompts are computed.
     prompt_seconds: f64,
@@ -46,6 +48,8 @@ pub(super) struct Snapshot<'c, 'a> {
     has_answered: bool,
     /// Whether requests of other routers wait there.
     others_wait: bool,
+    /// Seconds that these take, with those that were probably sent since the last reports.
+    others_seconds: f64,
     /// Cost of copying a token to its node, relative to computing one.
     copies: f64,
     seen: Seen,
@@ -62,11 +66,11 @@ pub(super) struct Snapshot<'c, 'a> {
     // The rest is known only when the endpoints have been compared.
     pub(super) crowding: Crowding,
     /// Leading tokens of the prompt in its device memory.
-    device_tokens: u32,
+    pub(super) device_tokens: u32,
     /// Share of these that will not be evicted before the request's turn.
     keeps: f64,
     /// As in [`Standing`].
-    pub(super) scattered_tokens: f64,
+    pub(super) twice_tokens: f64,
 }
 
 impl Snapshot<'_, '_> {
@@ -142,6 +146,7 @@ impl Fleet {
         let mut least_first = f64::INFINITY;
         let mut least_step = f64::INFINITY;
         let mut prefix_tokens = 0;
+        let mut most_in_flight = 0;
         for snapshot in snapshots {
             let step = snapshot.duration_of_step();
             let wait = snapshot.prompt_seconds + snapshot.crowding.answers * length * step;
@@ -149,16 +154,17 @@ impl Fleet {
             least_first = least_first.min(wait + step + computing);
             least_step = least_step.min(step);
             prefix_tokens = prefix_tokens.max(snapshot.shared_tokens);
+            most_in_flight = most_in_flight.max(snapshot.in_flight);
         }
         let haste = (length * least_step / least_first.max(Self::TIE_SECONDS)).min(Outlook::HASTE_MAX);
         let busy = snapshots.iter().filter(|snapshot| snapshot.in_flight > 0);
         let holders = busy.clone().filter(|snapshot| snapshot.shared_tokens == prefix_tokens).count();
         let busy = busy.count().max(1) as f64;
         // A system prompt is in use wherever anything runs, a document at a few endpoints.
-        let spread = (holders as f64 / busy).powi(2);
+        let spread = (holders as f64 / busy).powi(3);
         // Idle endpoints do not count: if all have to compute the prefix, the sooner the better.
         let followers = spread * self.popular.followers(now, &ask.beginning, prefix_tokens) / busy;
-        Outlook { tokens: ask.tokens, length, haste, prefix_tokens, followers }
+        Outlook { tokens: ask.tokens, length, haste, prefix_tokens, followers, most_in_flight: most_in_flight.into() }
     }
 
     fn snapshot<'c, 'a>(&mut self, now: Instant, ask: &Ask, candidate: &'c Candidate<'a>) -> Snapshot<'c, 'a> {
@@ -177,6 +183,7 @@ impl Fleet {
             pace: self.other_routers.with_theirs(now, &candidate.endpoint, endpoint.pace),
             step: endpoint.step,
             in_flight: endpoint.in_flight.saturating_add(others.in_flight),
+            of_others: others.in_flight,
             waiting: endpoint.waiting.count().saturating_add(others.waiting),
             context_tokens: endpoint.context_tokens(ask.tokens.into()),
             prompt_seconds,
@@ -184,8 +191,9 @@ impl Fleet {
             step_seconds: endpoint.rest_of_step(now),
             has_answered: endpoint.stepped.is_some(),
             others_wait: others.waiting > 0,
+            others_seconds: others.wait_seconds,
             copies: endpoint.copies.weight(now, candidate.tier_tokens),
-            seen: endpoint.room.seen,
+            seen: endpoint.first_tokens.seen,
             cache_size: endpoint.cache_size,
             lost: endpoint.lost,
             shared_tokens,
@@ -195,7 +203,7 @@ impl Fleet {
             crowding: Crowding::default(),
             device_tokens: candidate.device_tokens,
             keeps: 1.0,
-            scattered_tokens: 0.0,
+            twice_tokens: 0.0,
         }
     }
 
@@ -230,8 +238,8 @@ impl Fleet {
                 snapshot.device_tokens =
                     endpoint.cached_tokens(ask, snapshot.candidate, snapshot.shared_tokens, &cache_size);
                 snapshot.keeps = endpoint.waiting.keeps(memory_tokens);
-                snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, &seen);
-                if !ask.streamed && snapshot.candidate.places.is_none() {
+                snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, ask.streamed, &seen);
+                if snapshot.candidate.places.is_none() {
                     snapshot.crowding.unseen_answers = seen.unseen_wait(snapshot.in_flight.into(), mean_in_flight);
                 }
             }
@@ -264,7 +272,7 @@ impl Fleet {
             wait: snapshot.prompt_seconds + snapshot.step_seconds,
             crowding: snapshot.crowding,
             shared_tokens: snapshot.shared_tokens,
-            scattered_tokens: snapshot.scattered_tokens,
+            twice_tokens: snapshot.twice_tokens,
             adapter_seconds: snapshot.adapter_seconds,
             links,
             copies: snapshot.copies,
@@ -302,6 +310,8 @@ impl Fleet {
     }
 
     pub(super) fn book(&mut self, now: Instant, ask: &Ask, picked: &Considered, snapshot: &Snapshot<'_, '_>) -> Ticket {
+        /// Share of its own time from which other routers' prompts would make the endpoint look slower than the rest.
+        const BLURS: f64 = 0.2;
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
         let terms = picked.terms;
@@ -330,7 +340,7 @@ impl Fleet {
             alone,
             beside_others: snapshot.in_flight > 0,
             links_free,
-            behind_others: snapshot.others_wait,
+            behind_others: snapshot.others_wait || snapshot.others_seconds > BLURS * terms.prefill_seconds,
             may_block: snapshot.crowding.may_block,
             context_tokens: snapshot.context_tokens + f64::from(ask.tokens),
             prefill: None,

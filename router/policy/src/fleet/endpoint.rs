@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 use super::arrivals::Arrivals;
 use super::cache_size::CacheSize;
 use super::freed::Freed;
+use super::held::Held;
 use super::prefixes::Prefixes;
 use super::reserve::Lost;
-use super::room::{Demand, Held, Room, Seen};
+use super::room::{Demand, Room};
 use super::running::Running;
 use super::scale::Scale;
+use super::seen::{FirstTokens, Seen};
 use super::unseen::Preempted;
 use super::waiting::{Prompt, WaitingPrompts};
 use crate::adapters::Adapters;
@@ -37,6 +39,7 @@ pub(super) struct Endpoint {
     pub(super) running: Running,
     pub(super) preempted: Preempted,
     pub(super) room: Room,
+    pub(super) first_tokens: FirstTokens,
     pub(super) prefixes: Prefixes,
     pub(super) freed: Freed,
     pub(super) cache_size: CacheSize,
@@ -80,6 +83,7 @@ impl Endpoint {
             running: Running::new(now),
             preempted: Preempted::default(),
             room: Room::default(),
+            first_tokens: FirstTokens::default(),
             prefixes: Prefixes::default(),
             freed: Freed::default(),
             cache_size: CacheSize::default(),
@@ -99,15 +103,28 @@ impl Endpoint {
     pub(super) fn advance(&mut self, now: Instant, others: Load, priors: &Priors) {
         self.fade(now, priors);
         self.others = others;
-        self.running.advance(now, &self.step, f64::from(others.in_flight.saturating_sub(others.waiting)));
+        let requests = f64::from(others.in_flight.saturating_sub(others.waiting));
+        let tokens = others.held_tokens as f64 * requests / f64::from(others.in_flight.max(1));
+        self.running.advance(now, &self.step, Held { requests, tokens });
         self.presume(now);
+        self.waiting.beside(others.wait_seconds);
+        // Until its answers have shown its speed, the predictions are too uncertain.
+        if self.waiting.count() > 0 && self.pace.is_known() && !self.running.is_idle() {
+            self.find_late(now);
+        }
+    }
+
+    /// Takes note if the next first token is later than the prompts there explain.
+    fn find_late(&mut self, now: Instant) {
         let tolerated = Self::LATE_STEPS * self.step_seconds();
         let tolerated = Duration::try_from_secs_f64(tolerated).unwrap_or(Duration::MAX);
-        // Until its answers have shown its speed, the predictions are too uncertain.
-        let is_known = self.pace.is_known() && !self.running.is_idle();
-        let late = self.waiting.late(now, tolerated).filter(|_| is_known);
-        self.late = late.map(|_| now).or(self.late);
-        self.room.watch(now, self.held_by_running(), late.map(|prompt| self.scale.of(prompt.own_tokens.into())));
+        let Some(late) = self.waiting.late(now, tolerated) else { return };
+        self.late = Some(now);
+        let running = self.held_by_running();
+        let wanted = running.with(self.scale.of(late.own_tokens.into()));
+        if !self.room.is_nearly_full(wanted) {
+            self.first_tokens.is_late(now, running, wanted);
+        }
     }
 
     /// Tokens of context that run there. `typical`: those of a request, if only other routers have any there.
@@ -162,14 +179,15 @@ impl Endpoint {
     }
 
     /// How crowded it would be with a request whose prompt needs memory for `own_tokens`. `length`: of an answer.
-    pub(super) fn crowding(&self, own_tokens: u32, length: f64, all: &Seen) -> Crowding {
+    pub(super) fn crowding(&self, own_tokens: u32, length: f64, streamed: bool, all: &Seen) -> Crowding {
         let added_tokens = self.scale.of(own_tokens.into());
         let held = self.held().with(added_tokens);
         let prompt_tokens = self.scale.of(match self.in_flight {
             0 => own_tokens.into(),
             count => self.prefixes.own_tokens() as f64 / f64::from(count),
         });
-        self.room.crowding(Demand { held, added_tokens, running: self.running.requests(), prompt_tokens, length }, all)
+        let demand = Demand { held, added_tokens, running: self.held_by_running(), prompt_tokens, length, streamed };
+        self.room.crowding(demand, &self.first_tokens.seen, all)
     }
 
     /// Books a request that is routed here. `reported`: as in [`Candidate`](crate::Candidate). Returns whether its prefill
@@ -212,7 +230,9 @@ impl Endpoint {
             due: now + due,
         };
         self.freed.allocate(self.scale.of(prompt.added_tokens.into()));
-        self.waiting.add(now, prompt)
+        let alone = self.waiting.add(now, prompt);
+        self.waiting.beside(self.others.wait_seconds);
+        alone
     }
 
     /// Handles the first token of a request. Returns how long its prefill took, if it was awaited.
@@ -223,6 +243,7 @@ impl Endpoint {
             self.begin(now, prompt);
         }
         self.resume_before(ticket);
+        self.first_tokens.came(now, self.held_by_running());
         Some(took)
     }
 
@@ -252,6 +273,9 @@ impl Endpoint {
         self.freed.allocate(self.running.end(ticket) + self.preempted.end(ticket));
         self.in_flight = self.in_flight.saturating_sub(1);
         if let Some((prompt, tokens)) = freed {
+            if u64::from(tokens.start) > self.prefixes.common_tokens() {
+                self.waiting.recount(&self.prefixes);
+            }
             // What running answers have generated is allocated when they end.
             self.freed.add(&prompt, tokens, self.held().tokens - self.running.generated());
         }
@@ -260,14 +284,16 @@ impl Endpoint {
         self.presume(now);
     }
 
-    pub(super) fn load(&self, now: Instant) -> Load {
+    /// This router's load there. `elsewhere`: its prompts at another endpoint, if any has some.
+    pub(super) fn load(&self, now: Instant, elsewhere: Option<&Prefixes>) -> Load {
+        let tokens = elsewhere.map_or(self.prefixes.own_tokens(), |elsewhere| self.prefixes.tokens_beside(elsewhere));
         Load {
             in_flight: self.in_flight,
             waiting: self.waiting.count().saturating_add(self.preempted.count()),
             wait_seconds: self.waiting.seconds(now),
             least_wait_seconds: self.waiting.least_seconds(now),
             adapter: self.adapter,
-            held_tokens: (self.scale.of(self.prefixes.own_tokens() as f64) + self.generated_by_all()) as u64,
+            held_tokens: (self.scale.of(tokens as f64) + self.generated_by_all()) as u64,
         }
     }
 

@@ -11,7 +11,9 @@ impl Endpoint {
     /// [`CacheSize::of_all`].
     pub(super) fn memory_tokens(&self, candidate: &Candidate<'_>, all: &CacheSize) -> u64 {
         match candidate.memory_tokens {
-            0 => self.cache_size.tokens(all).map_or(0, |tokens| tokens.max(self.room.seen.most_tokens()) as u64),
+            0 => {
+                self.cache_size.tokens(all).map_or(0, |tokens| tokens.max(self.first_tokens.seen.most_tokens()) as u64)
+            }
             told => told,
         }
     }

@@ -44,7 +44,8 @@ impl Fleet {
         }
         let picked = self.pick(considered, None, 0)?;
         let everywhere = snapshots.iter().map(|snapshot| snapshot.shared_tokens).min()?;
-        let hold = Hold { shared_tokens: everywhere.saturating_add(ask.tokens / 2) };
+        let has_room = !are_full(now, &weighed, waited.own);
+        let hold = Hold { shared_tokens: everywhere.saturating_add(ask.tokens / 2), has_room };
         let Snapshot { shared_tokens, crowding, .. } = snapshots[picked];
         if shared_tokens > hold.shared_tokens && crowding.scarce != Scarce::Places {
             return None;
@@ -60,9 +61,7 @@ impl Fleet {
             let allowed = fill_max + (1.0 - fill_max) * waited.own.div_duration_f64(within);
             snapshot.in_flight > 1 && snapshot.crowding.fill > allowed
         };
-        let is_held = waited.first.is_some()
-            || reserves && snapshots.iter().all(takes_reserve)
-            || are_full(now, &weighed, waited.own);
+        let is_held = !has_room || waited.first.is_some() || reserves && snapshots.iter().all(takes_reserve);
         is_held.then_some(hold)
     }
 }

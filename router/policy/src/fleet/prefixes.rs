@@ -30,17 +30,42 @@ impl Prefixes {
 
     /// The same without the prefix that all have in common, such as a system prompt: what is freed as their answers end.
     pub(super) fn own_tokens(&self) -> u64 {
-        match &self.sorted[..] {
-            [first, .., last] => self.tokens.saturating_sub(shared(Some(first), Some(last))),
-            _ => self.tokens,
-        }
+        self.tokens.saturating_sub(self.common_tokens())
+    }
+
+    /// Leading tokens that all have in common, if there are several.
+    pub(super) fn common_tokens(&self) -> u64 {
+        if let [first, .., last] = &self.sorted[..] { shared(Some(first), Some(last)) } else { 0 }
+    }
+
+    /// Tokens of all prompts without a prefix that all have, and a prompt at another endpoint, too: it is likely to be in use
+    /// everywhere, unlike a document.
+    pub(super) fn tokens_beside(&self, elsewhere: &Self) -> u64 {
+        let Some(first) = self.sorted.first() else { return 0 };
+        let common = shared(Some(first), self.sorted.last()).min(elsewhere.shared_with(&first.beginning).into());
+        self.tokens.saturating_sub(common)
+    }
+
+    /// For each prompt from this ticket on, the tokens that no earlier one has.
+    pub(super) fn added_from(&self, first: Ticket) -> impl Iterator<Item = (Ticket, u32)> {
+        let later = self.sorted.iter().enumerate().filter(move |(_, prompt)| prompt.ticket >= first);
+        later.map(|(place, prompt)| {
+            let is_earlier = |other: &&Prompt| other.ticket < prompt.ticket;
+            let (before, behind) = self.sorted.split_at(place);
+            let nearest = [before.iter().rfind(is_earlier), behind.iter().find(is_earlier)];
+            let [left, right] = nearest.map(|other| shared(Some(prompt), other));
+            (prompt.ticket, prompt.tokens - left.max(right) as u32)
+        })
     }
 
     /// Most leading tokens that a prompt has in common with one of these.
     pub(super) fn shared_tokens(&self, ask: &Ask) -> u32 {
-        let place = self.place(&ask.beginning);
-        let neighbours = self.sorted[place.saturating_sub(1)..].iter().take(2);
-        ask.beginning.shared_tokens(neighbours.map(|prompt| &prompt.beginning)).min(ask.tokens)
+        self.shared_with(&ask.beginning).min(ask.tokens)
+    }
+
+    fn shared_with(&self, beginning: &Beginning) -> u32 {
+        let neighbours = self.sorted[self.place(beginning).saturating_sub(1)..].iter().take(2);
+        beginning.shared_tokens(neighbours.map(|prompt| &prompt.beginning))
     }
 
     /// Those of these prompts that have the same leading `tokens` as the request's.
@@ -103,6 +128,30 @@ mod tests {
         chunks.reverse();
         let tokens = 10 * u32::try_from(chunks.len()).unwrap() + 3;
         Ask { tokens, beginning: Beginning::new(space, 10, chunks.into()), streamed: true, adapter: None }
+    }
+
+    fn of(paths: &[u64]) -> Prefixes {
+        let mut prefixes = Prefixes::default();
+        for (ticket, path) in (0..).map(Ticket).zip(paths) {
+            prefixes.add(ticket, &ask(1, *path));
+        }
+        prefixes
+    }
+
+    #[test]
+    fn a_prefix_counts_for_the_earliest_prompt_that_has_it() {
+        let mut prefixes = of(&[1231, 145, 1232, 1230]);
+        let added = |prefixes: &Prefixes| prefixes.added_from(Ticket(2)).map(|(_, tokens)| tokens).collect::<Vec<_>>();
+        assert_eq!(added(&prefixes), [13, 13]);
+        prefixes.remove(Ticket(0));
+        assert_eq!(added(&prefixes), [13, 33]);
+    }
+
+    #[test]
+    fn only_a_prefix_that_is_in_use_elsewhere_is_left_out_for_other_routers() {
+        let elsewhere = of(&[1277]);
+        assert_eq!(of(&[1234]).tokens_beside(&elsewhere), 23, "a single prompt");
+        assert_eq!(of(&[12341, 12342]).tokens_beside(&elsewhere), 46, "two about a document");
     }
 
     proptest! {

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::held::Held;
 use crate::Ticket;
 use crate::step::Step;
 
@@ -16,8 +17,9 @@ pub(super) struct Running {
     answers: BTreeMap<Ticket, Answer>,
     /// Tokens of their prompts.
     prompt_tokens: f64,
-    /// Requests of other routers that run there. They are taken to be as long as this router's.
-    others: f64,
+    /// Requests of other routers that run there. They are taken to be as long as this router's, unless their memory shows
+    /// that they are longer.
+    others: Held,
     total: Total,
     at: Instant,
     /// Sum of [`Answer::begun_steps`].
@@ -67,7 +69,7 @@ impl Running {
         Self {
             answers: BTreeMap::new(),
             prompt_tokens: 0.0,
-            others: 0.0,
+            others: Held::default(),
             total: Total::default(),
             at: now,
             begun_steps: 0.0,
@@ -81,14 +83,14 @@ impl Running {
 
     /// Requests that run there, including those of other routers.
     pub(super) fn requests(&self) -> f64 {
-        self.answers.len() as f64 + self.others
+        self.answers.len() as f64 + self.others.requests
     }
 
     /// Tokens of context that run there. `typical`: those of a request, if only other routers have any there.
     pub(super) fn context_tokens(&self, typical: f64) -> f64 {
         let tokens = self.prompt_tokens + self.generated();
         let each = if self.answers.is_empty() { typical } else { tokens / self.answers.len() as f64 };
-        tokens + self.others * each
+        tokens + (self.others.requests * each).max(self.others.tokens)
     }
 
     /// Tokens of all answers so far.
@@ -109,8 +111,8 @@ impl Running {
         }
     }
 
-    /// The same, with so many requests of other routers from now on.
-    pub(super) fn advance(&mut self, now: Instant, step: &Step, others: f64) {
+    /// The same, with these requests of other routers from now on.
+    pub(super) fn advance(&mut self, now: Instant, step: &Step, others: Held) {
         self.go_on(now, step);
         self.others = others;
     }
@@ -203,16 +205,17 @@ mod tests {
         let at = |seconds: f64| start + Duration::from_secs_f64(seconds);
         let mut running = Running::new(start);
         running.begin(Ticket(1), 1000, 0.0, None);
-        running.advance(at(1.0), &STEP, 0.0);
+        running.advance(at(1.0), &STEP, Held::default());
         running.begin(Ticket(2), 1000, 0.0, None);
-        running.advance(at(2.0), &STEP, 0.0);
+        running.advance(at(2.0), &STEP, Held::default());
         let tokens = [running.context_tokens(0.0), running.generated()];
         assert_eq!(tokens.map(f64::round), [2030.0, 30.0], "20 and 10 tokens were generated");
-        running.advance(at(2.0), &STEP, 2.0);
+        running.advance(at(2.0), &STEP, Held { requests: 2.0, tokens: 500.0 });
         assert_eq!(running.context_tokens(0.0).round(), 4060.0, "another router has as many there");
         running.end(Ticket(1));
         running.end(Ticket(2));
         assert_eq!((running.context_tokens(500.0), running.requests()), (1000.0, 2.0));
+        assert_eq!(running.context_tokens(10.0), 500.0, "they have at least what they hold");
     }
 
     #[test]
@@ -220,9 +223,9 @@ mod tests {
         let start = Instant::now();
         let mut running = Running::new(start);
         running.begin(Ticket(1), 1000, 5.0, None);
-        running.advance(start + Duration::from_secs(1), &STEP, 0.0);
+        running.advance(start + Duration::from_secs(1), &STEP, Held::default());
         running.begin(Ticket(2), 1000, 0.5, None);
-        running.advance(start + Duration::from_secs(2), &STEP, 0.0);
+        running.advance(start + Duration::from_secs(2), &STEP, Held::default());
         let (context, token) = running.pace(Ticket(1), 16).unwrap();
         assert_eq!(token, Duration::from_millis(100), "1.5 s for 15 tokens");
         assert!((1500.0..1525.0).contains(&context), "{context}");

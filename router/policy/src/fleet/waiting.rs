@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use super::prefixes::Prefixes;
 use crate::{Beginning, Ticket};
 
 /// Prompts in routing order, which is also the order of tickets. Each decision iterates over all of them.
@@ -17,6 +18,8 @@ pub(super) struct WaitingPrompts {
     /// Whether an answer has ended since the endpoint was last idle. Until then, nothing shows that any answer has
     /// begun.
     has_answered: bool,
+    /// Most seconds that the prompts of other routers were to take there, since none of these waited.
+    others_seconds: f64,
 }
 
 /// A prompt whose first token is awaited.
@@ -24,7 +27,7 @@ pub(super) struct WaitingPrompts {
 pub(super) struct Prompt {
     pub(super) ticket: Ticket,
     pub(super) tokens: u32,
-    /// Tokens that no other prompt there has in common with it.
+    /// Tokens that no earlier prompt there has in common with it.
     pub(super) own_tokens: u32,
     pub(super) computed_tokens: u32,
     /// [`Priors::work`](crate::Priors::work) for those.
@@ -58,22 +61,44 @@ impl WaitingPrompts {
     const STEP_TOKENS: u32 = 8192;
 
     pub(super) fn new(now: Instant) -> Self {
-        Self { prompts: VecDeque::new(), busy_since: now, unseen_seconds: 0.0, has_answered: false }
+        Self {
+            prompts: VecDeque::new(),
+            busy_since: now,
+            unseen_seconds: 0.0,
+            has_answered: false,
+            others_seconds: 0.0,
+        }
     }
 
     /// Adds a prompt. Returns whether its prefill can begin at once.
     pub(super) fn add(&mut self, now: Instant, prompt: Prompt) -> bool {
         let alone = self.prompts.is_empty();
         if alone {
+            self.others_seconds = 0.0;
             self.next_turn(now);
         }
         self.prompts.push_back(prompt);
         alone
     }
 
+    /// Prompts of other routers wait there, which take so many seconds.
+    pub(super) fn beside(&mut self, seconds: f64) {
+        self.others_seconds = self.others_seconds.max(seconds);
+    }
+
     /// Tokens for which the prompts have no KV memory yet.
     pub(super) fn own_tokens(&self) -> f64 {
         self.prompts.iter().map(|prompt| f64::from(prompt.own_tokens)).sum()
+    }
+
+    /// Finds their own tokens anew, after a request has ended whose prefix they may have shared.
+    pub(super) fn recount(&mut self, prefixes: &Prefixes) {
+        let Some(first) = self.prompts.front() else { return };
+        for (ticket, tokens) in prefixes.added_from(first.ticket) {
+            if let Some(at) = self.find(ticket) {
+                self.prompts[at].own_tokens = tokens;
+            }
+        }
     }
 
     pub(super) fn count(&self) -> u32 {
@@ -108,17 +133,19 @@ impl WaitingPrompts {
         self.prompts.iter().map(left).sum()
     }
 
-    /// The next prompt, if its first token is late by more than `tolerated`, even if all prompts that fit into a step are
-    /// computed at once, and no guess of cached tokens holds. Not known behind answers whose first tokens are never seen.
+    /// The next prompt, if its first token is late by more than `tolerated`, even if all prompts that begin in a step are
+    /// computed at once, those of other routers come first, and no guess of cached tokens holds. Not known behind answers whose
+    /// first tokens are never seen.
     pub(super) fn late(&self, now: Instant, tolerated: Duration) -> Option<&Prompt> {
         let next = self.prompts.front().filter(|next| next.streamed && self.unseen_seconds == 0.0)?;
         let mut tokens = 0;
         let in_step = self.prompts.iter().take_while(|prompt| {
+            let is_begun = tokens < Self::STEP_TOKENS;
             tokens += prompt.computed_tokens;
-            tokens <= Self::STEP_TOKENS
+            is_begun
         });
         let most: f64 = in_step.chain([next]).map(|prompt| prompt.prefill_seconds + prompt.evicted_seconds).sum();
-        (now > next.due + tolerated + Duration::from_secs_f64(most)).then_some(next)
+        (now > next.due + tolerated + Duration::from_secs_f64(most + self.others_seconds)).then_some(next)
     }
 
     /// Those with this ticket or a later one.

@@ -132,3 +132,34 @@ fn the_limit_of_an_endpoint_counts_only_for_those_of_the_same_model() {
     assert!(room_seconds_after(5, true, &[candidate("e"), candidate("like-e")])[1] > 0.0);
     assert_eq!(room_seconds_after(5, true, &[candidate("like-e")]), [0.0]);
 }
+
+/// The wait for room that is expected at an endpoint with four answers, after a short prompt has waited there for 5 s.
+/// `meanwhile` is what else happens when it is sent.
+fn room_seconds_after_a_wait(meanwhile: impl FnOnce(&mut Fleet, Instant)) -> f64 {
+    let Router { mut fleet, mut now } = Router::new(Instant::now());
+    let endpoints = [Candidate { memory_tokens: 1_000_000, ..candidate("e") }];
+    for _ in 0..4 {
+        let ticket = fleet.decide(now, &crate::ask(10), &endpoints, 0).unwrap().ticket;
+        fleet.first_token(now, ticket);
+        now += Duration::from_secs(1);
+        fleet.generated(now, ticket, 20);
+    }
+    fleet.decide(now, &crate::ask(10), &endpoints, 0);
+    meanwhile(&mut fleet, now);
+    now += Duration::from_secs(5);
+    fleet.decide(now, &crate::ask(10), &endpoints, 0).unwrap().terms().room_seconds
+}
+
+#[test]
+fn a_prompt_that_waits_for_other_prompts_shows_no_limit() {
+    assert!(room_seconds_after_a_wait(|_, _| ()) > 0.0);
+    let in_its_step = |fleet: &mut Fleet, now| drop(fleet.decide(now, &crate::ask(9_000), &[candidate("e")], 0));
+    assert_eq!(room_seconds_after_a_wait(in_its_step), 0.0, "a long one begins in the same step");
+    let of_another_router = |fleet: &mut Fleet, now| {
+        let mut other = Router::new(now);
+        other.fleet.decide(now, &about(1), &[candidate("e")], 0);
+        fleet.update_remote_load(now, 1, other.fleet.loads(now));
+        fleet.loads(now);
+    };
+    assert_eq!(room_seconds_after_a_wait(of_another_router), 0.0);
+}
