@@ -176,6 +176,8 @@ async fn a_busy_engine_shows_its_memory_and_places_even_if_its_models_are_config
     for _ in 0..8 {
         unanswered.push((cluster.posting(CHAT, &chat("hello", false)), engine.asked().await));
     }
+    until(async || cluster.admin("/state").await.contains(&MEMORY_TOKENS.to_string())).await;
+    engine.overloaded.store(true, Ordering::SeqCst);
     until(async || {
         let answer = cluster.posting(CHAT, &chat("hello", false));
         engine.asked().await.answer_json("{}");

@@ -34,6 +34,8 @@ pub(crate) const RUNNING: u32 = 1_000;
 pub(crate) struct Engine {
     pub(crate) addr: SocketAddr,
     pub(crate) healthy: Arc<AtomicBool>,
+    /// If set, the next request for metrics gets 503.
+    pub(crate) overloaded: Arc<AtomicBool>,
     /// Once cancelled, probes are left unanswered.
     frozen: CancellationToken,
     asked: mpsc::Receiver<Asked>,
@@ -80,6 +82,7 @@ impl Engine {
         let addr = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
         let healthy = Arc::new(AtomicBool::new(true));
+        let overloaded = Arc::new(AtomicBool::new(false));
         let frozen = CancellationToken::new();
         let (to_test, asked) = mpsc::channel(64);
         let (for_models, asked_for_models) = mpsc::channel(64);
@@ -87,11 +90,11 @@ impl Engine {
             listener,
             tls,
             [to_test, for_models],
-            Arc::clone(&healthy),
+            [&healthy, &overloaded].map(Arc::clone),
             frozen.clone(),
             stop.clone(),
         )));
-        Self { addr, healthy, frozen, asked, asked_for_models, stop }
+        Self { addr, healthy, overloaded, frozen, asked, asked_for_models, stop }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -194,16 +197,16 @@ async fn serve(
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
     to_test: [mpsc::Sender<Asked>; 2],
-    healthy: Arc<AtomicBool>,
+    flags: [Arc<AtomicBool>; 2],
     frozen: CancellationToken,
     stop: CancellationToken,
 ) {
     loop {
         let (socket, _) = listener.accept().await.unwrap();
         let to_test = to_test.clone();
-        let healthy = Arc::clone(&healthy);
+        let flags = flags.clone();
         let frozen = frozen.clone();
-        let service = service_fn(move |request| answer(request, to_test.clone(), Arc::clone(&healthy), frozen.clone()));
+        let service = service_fn(move |request| answer(request, to_test.clone(), flags.clone(), frozen.clone()));
         let tls = tls.clone();
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             let stream = match tls {
@@ -219,7 +222,7 @@ async fn serve(
 async fn answer(
     request: Request<Incoming>,
     [to_test, for_models]: [mpsc::Sender<Asked>; 2],
-    healthy: Arc<AtomicBool>,
+    [healthy, overloaded]: [Arc<AtomicBool>; 2],
     frozen: CancellationToken,
 ) -> Result<EngineResponse, std::io::Error> {
     if request.uri().path() == "/health" {
@@ -231,6 +234,10 @@ async fn answer(
         return Ok(Response::builder().status(status).body(UnsyncBoxBody::new(body)).unwrap());
     }
     if request.uri().path() == "/metrics" {
+        if overloaded.swap(false, Ordering::SeqCst) {
+            let body = Full::default().map_err(|never: Infallible| match never {});
+            return Ok(Response::builder().status(503).body(UnsyncBoxBody::new(body)).unwrap());
+        }
         let metrics = format!(
             "vllm:cache_config_info{{engine=\"0\",kv_cache_size_tokens=\"{MEMORY_TOKENS}\"}} 1.0\n\
              vllm:num_requests_running {RUNNING}.0\nvllm:num_requests_waiting 1.0\nvllm:kv_cache_usage_perc 0.1\n"

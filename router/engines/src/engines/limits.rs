@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use http::HeaderMap;
 use http::uri::PathAndQuery;
+use http::{HeaderMap, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use serde_json::Value;
 use weft_policy::Gauges;
@@ -44,16 +44,21 @@ pub(super) async fn read_more(upstream: &Upstream, endpoint: &Arc<Endpoint>) {
     }
 }
 
-/// What the engine answers, empty if it refuses to; `None`: no answer.
+/// What the engine answers, empty if it refuses to; `None`: no answer, or none for now.
 async fn text(upstream: &Upstream, endpoint: &Arc<Endpoint>, path: &'static str) -> Option<String> {
     /// A vLLM with all its histograms has some 100 kB of metrics, and more with many adapters.
     const BYTES_MAX: usize = 4 << 20;
     let answer = upstream.get(endpoint, &PathAndQuery::from_static(path), &HeaderMap::new()).await.ok()?;
     if !answer.status().is_success() {
-        return Some(String::new());
+        return (!is_passing(answer.status())).then(String::new);
     }
     let body = Limited::new(answer.into_body(), BYTES_MAX).collect().await.ok()?;
     Some(String::from_utf8_lossy(&body.to_bytes()).into_owned())
+}
+
+/// Whether an engine, or a proxy in front of it, may answer when it is asked again.
+fn is_passing(status: StatusCode) -> bool {
+    status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
 }
 
 /// Tokens that fit into the memory of a data-parallel rank, or of all of them, according to vLLM's metrics.
