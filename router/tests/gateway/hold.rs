@@ -213,6 +213,14 @@ async fn a_new_prompt_waits_before_the_memory_is_full_if_contexts_are_lost() {
         full.answered(asked).await;
     }
     assert!(full.send_this(&context(13)).await.is_none(), "three fifths of the memory are in use");
+
+    let mut hurried = full.cluster.request(COMPLETIONS, &context(14));
+    hurried.headers_mut().insert("x-weft-deadline-ms", HeaderValue::from_static("2000"));
+    let hurried = full.cluster.sending(hurried);
+    let [one, other] = &mut full.engines;
+    select! { asked = one.asked() => asked, asked = other.asked() => asked }.answer_json("{}");
+    assert_eq!(soon(hurried).await.unwrap().status(), StatusCode::OK, "the reserve is no reason to refuse it");
+
     full.empty(1);
     let asked = full.engines[1].asked().await;
     assert_eq!(full.answered(asked).await, "e1");

@@ -47,7 +47,7 @@ impl Gateway {
     }
 
     /// Waits until a request should be sent, for `limits.first_byte_within` at most. Refuses it if that is after its
-    /// deadline.
+    /// deadline. While an engine has room for it, it waits for half of that at most.
     pub(super) async fn hold(&self, routing: &mut Routing, exchange: &mut Exchange) -> Result<InLine<'_>, Refusal> {
         let in_line = self.lines.enter(&routing.model.name, routing.ask(routing.streamed).beginning);
         let since = in_line.waiter.since;
@@ -61,12 +61,17 @@ impl Gateway {
             let wait = now - first_since;
             let waited = Waited { own: now - since, first: (!is_first).then_some(wait) };
             let Some(hold) = self.holds(now, routing, waited).filter(|_| !left.is_zero()) else { break Ok(()) };
-            if routing.deadline.is_some_and(|deadline| deadline <= since + wait) {
+            let patience = routing.deadline.map(|deadline| deadline.saturating_duration_since(since));
+            let patience = patience.map(|patience| if hold.has_room { patience / 2 } else { patience });
+            if patience.is_some_and(|patience| patience <= wait) {
+                if hold.has_room {
+                    break Ok(());
+                }
                 break Err(self.admission.refuse_late(exchange.passing.take(), &routing.caller.tenant, wait));
             }
             in_line.hold(hold);
             waiting.get_or_insert_with(|| Counted::new(&counts.waiting));
-            let left = routing.deadline.map_or(left, |deadline| left.min(deadline - now));
+            let left = patience.map_or(left, |patience| left.min(patience.saturating_sub(waited.own)));
             let within = if is_first { Hold::ASK_EVERY.min(left) } else { left };
             _ = timeout(within, in_line.waiter.called.notified()).await;
             self.renew(routing);
