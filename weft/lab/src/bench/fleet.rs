@@ -13,6 +13,7 @@
 mod picture;
 mod processes;
 mod running;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -25,6 +26,7 @@ use anyhow::ensure;
 use serde_json::json;
 use weft_route_sim::{NAMES, Setup, Traffic, fleets};
 
+use self::waits::{NEAR, Waits};
 use super::outcome::Bar;
 use super::route::runs::Runs;
 use super::{CommonArgs, Measured, Outcome, finish_with, on_a_thread, params, scratch};
@@ -33,15 +35,16 @@ use crate::table::Table;
 
 /// Light load, 70 % of what a fleet can serve in theory, and more than that.
 const LOADS: [f64; 3] = [0.3, 0.7, 1.1];
-/// Least time over which requests arrive, in seconds: large fleets have enough of them soon.
-const SPAN_MIN_S: f64 = 20.0;
+/// Least time over which requests arrive, in seconds: large fleets have enough of them soon, but their memory takes
+/// several answers to fill.
+const SPAN_MIN_S: f64 = 60.0;
 /// Number of requests that are enough.
 const REQUESTS: f64 = 3000.0;
 /// A run with fewer than half of them is repeated up to so many times. The lowest of several means is too low if they are
 /// uncertain, so weft would seem to be behind by chance.
 const REPEATED_MAX: f64 = 20.0;
-/// Ratio to the best up to which a figure counts as near it.
-const NEAR: f64 = 1.05;
+/// The runs of a cell are doubled while it is in doubt, until they have had so many requests.
+const REQUESTS_IN_DOUBT: f64 = 100_000.0;
 /// The figures of each cell.
 const FIGURES: [&str; 4] = ["ttft_mean", "ttft_p95", "answer_mean", "answer_p95"];
 
@@ -69,7 +72,7 @@ pub(crate) struct FleetArgs {
     )]
     policy: Vec<String>,
     /// Number of runs of each cell, each with another random seed. In virtual time, cells with few requests get up to
-    /// 20 times as many.
+    /// 20 times as many, and further ones are added while chance may decide whether weft is within 5 % of the best.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// Most seconds over which the requests of a run arrive. Runs begin with idle engines and empty caches, so short
@@ -89,39 +92,8 @@ struct Cell {
     traffic: Traffic,
     load: f64,
     span_max_s: f64,
-}
-
-/// What a cell showed: the four figures under each policy, in seconds.
-#[derive(Clone, Debug)]
-struct Waits {
-    ours_s: [f64; 4],
-    others_s: BTreeMap<String, [f64; 4]>,
-}
-
-impl Waits {
-    /// The means of some runs. Each has weft's figures, and then those of the policies with these names.
-    fn mean<'n>(others: impl Iterator<Item = &'n str>, runs: &[Vec<[f64; 4]>]) -> Self {
-        let mean = |policy: usize| {
-            std::array::from_fn(|figure| runs.iter().map(|run| run[policy][figure]).sum::<f64>() / runs.len() as f64)
-        };
-        Self { ours_s: mean(0), others_s: others.map(str::to_owned).zip((1..).map(mean)).collect() }
-    }
-
-    /// The lowest of each figure among the other policies.
-    fn best_s(&self) -> [f64; 4] {
-        std::array::from_fn(|figure| self.others_s.values().map(|waits| waits[figure]).fold(f64::INFINITY, f64::min))
-    }
-
-    fn ratios(&self) -> [f64; 4] {
-        let best_s = self.best_s();
-        std::array::from_fn(|figure| self.ours_s[figure] / best_s[figure])
-    }
-
-    /// Whether all figures of a policy are near the best of all policies.
-    fn is_near_best(&self, waits_s: &[f64; 4]) -> bool {
-        let best_s = self.best_s();
-        (0..4).all(|figure| waits_s[figure] <= NEAR * best_s[figure].min(self.ours_s[figure]))
-    }
+    /// Large fleets run for a third of the time, and no runs are added.
+    is_quick: bool,
 }
 
 /// Runs all cells.
@@ -157,13 +129,13 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
     finish_with(outcome, &common, |_, path| picture::draw(&cells, &waits, path))
 }
 
-/// With `quick`, only the middle one of the loads.
-fn cells(quick: bool, only: &[String], span_max_s: f64) -> Vec<Cell> {
-    let loads = if quick { &LOADS[1..2] } else { &LOADS[..] };
+/// With `is_quick`, only the middle one of the loads.
+fn cells(is_quick: bool, only: &[String], span_max_s: f64) -> Vec<Cell> {
+    let loads = if is_quick { &LOADS[1..2] } else { &LOADS[..] };
     let mut cells = Vec::new();
     for (fleet, setup) in fleets() {
         for traffic in Traffic::ALL {
-            cells.extend(loads.iter().map(|load| Cell { fleet, setup, traffic, load: *load, span_max_s }));
+            cells.extend(loads.iter().map(|load| Cell { fleet, setup, traffic, load: *load, span_max_s, is_quick }));
         }
     }
     cells.retain(|cell| only.is_empty() || only.iter().any(|part| cell.name().contains(part)));
@@ -204,30 +176,42 @@ impl Cell {
 
     /// Time over which its requests arrive, in seconds.
     fn span_s(&self) -> f64 {
-        (REQUESTS / self.requests_per_s()).max(SPAN_MIN_S).min(self.span_max_s)
+        let least_s = if self.is_quick { SPAN_MIN_S / 3.0 } else { SPAN_MIN_S };
+        (REQUESTS / self.requests_per_s()).max(least_s).min(self.span_max_s)
     }
 
     fn waits(&self, others: &[String], seeds: u64) -> anyhow::Result<Waits> {
-        let repeated = (REQUESTS / 2.0 / (self.requests_per_s() * self.span_s())).ceil().clamp(1.0, REPEATED_MAX);
+        let requests = self.requests_per_s() * self.span_s();
+        let repeated = (REQUESTS / 2.0 / requests).ceil().clamp(1.0, REPEATED_MAX);
         let others = others.iter().map(String::as_str);
         let mut runs = Vec::new();
-        for seed in 0..seeds * repeated as u64 {
-            let workload = self.traffic.workload(&self.setup, self.load, self.span_s(), seed);
-            let figures = |name| Ok(Runs::one(name, &self.setup, &workload, seed)?.waits_s());
-            runs.push(std::iter::once("weft").chain(others.clone()).map(figures).collect::<anyhow::Result<_>>()?);
+        let mut wanted = seeds * repeated as u64;
+        loop {
+            for seed in runs.len() as u64..wanted {
+                let workload = self.traffic.workload(&self.setup, self.load, self.span_s(), seed);
+                let figures = |name| Ok(Runs::one(name, &self.setup, &workload, seed)?.waits_s());
+                runs.push(std::iter::once("weft").chain(others.clone()).map(figures).collect::<anyhow::Result<_>>()?);
+            }
+            let waits = Waits::mean(others.clone(), &runs);
+            if self.is_quick || !waits.is_in_doubt() || wanted as f64 * requests >= REQUESTS_IN_DOUBT {
+                return Ok(waits);
+            }
+            wanted *= 2;
         }
-        Ok(Waits::mean(others, &runs))
     }
 }
 
 fn table(cells: &[Cell], waits: &[Waits]) -> Table {
-    let heads = ["fleet", "traffic", "load", "ttft", "p95", "answer", "p95", "to the best other:", "", "", ""];
+    let heads = ["fleet", "traffic", "load", "ttft", "p95", "answer", "p95", "to the best other:", "", "", "", "runs"];
     let mut table = Table::new(&heads);
     for (cell, waits) in cells.iter().zip(waits) {
         let names = [cell.fleet.to_owned(), cell.traffic.name.to_owned(), format!("{:.0} %", 100.0 * cell.load)];
         let seconds = waits.ours_s.map(|seconds| format!("{seconds:.2} s"));
-        let ratios = waits.ratios().map(|ratio| format!("{ratio:.2}"));
-        table.row(names.into_iter().chain(seconds).chain(ratios));
+        let ratios = waits.ratios().into_iter().enumerate().map(|(figure, ratio)| match waits.errors {
+            Some(errors) => format!("{ratio:.2} ± {:.2}", errors[figure]),
+            None => format!("{ratio:.2}"),
+        });
+        table.row(names.into_iter().chain(seconds).chain(ratios).chain([waits.runs.to_string()]));
     }
     table
 }
@@ -260,6 +244,7 @@ fn measured(cells: &[Cell], waits: &[Waits], processes: bool) -> Measured {
             json!({
                 "fleet": cell.fleet, "traffic": cell.traffic.name, "load": cell.load, "span_seconds": cell.span_s(),
                 "seconds": waits.ours_s, "best_other_seconds": waits.best_s(), "other_seconds": waits.others_s,
+                "runs": waits.runs, "ratio_errors": waits.errors,
             })
         })
         .collect();
