@@ -123,7 +123,7 @@ impl Endpoint {
         let running = self.held_by_running();
         let wanted = running.with(self.scale.of(late.own_tokens.into()));
         if !self.room.is_nearly_full(wanted) {
-            self.first_tokens.is_late(now, running, wanted);
+            self.first_tokens.missed(now, running, wanted);
         }
     }
 

@@ -49,7 +49,7 @@ impl FirstTokens {
     }
 
     /// A first token is late while so much runs. `wanted`: that, and its request.
-    pub(super) fn is_late(&mut self, now: Instant, running: Held, wanted: Held) {
+    pub(super) fn missed(&mut self, now: Instant, running: Held, wanted: Held) {
         if self.proved.is_none_or(|at| now.saturating_duration_since(at) > Self::FORGOTTEN) {
             self.seen.most = running;
             self.proved = Some(now);
@@ -138,14 +138,14 @@ mod tests {
             self
         }
 
-        fn is_late_beside(mut self, requests: f64, tokens: f64) -> Self {
+        fn late_beside(mut self, requests: f64, tokens: f64) -> Self {
             let running = Held { requests, tokens };
-            self.0.is_late(self.1, running, running.with(100.0));
+            self.0.missed(self.1, running, running.with(100.0));
             self
         }
 
         fn full_with(requests: f64, tokens: f64) -> Self {
-            Self::running(requests, tokens).is_late_beside(requests, tokens)
+            Self::running(requests, tokens).late_beside(requests, tokens)
         }
 
         fn later(self) -> Self {
@@ -174,15 +174,15 @@ mod tests {
 
     #[test]
     fn answers_that_may_be_preempted_do_not_prove_that_they_fit() {
-        assert_eq!(Engine::running(20.0, 3e4).is_late_beside(20.0, 4e4).limits(), [20.0, 3e4]);
+        assert_eq!(Engine::running(20.0, 3e4).late_beside(20.0, 4e4).limits(), [20.0, 3e4]);
     }
 
     #[test]
     fn a_wait_beside_less_than_the_endpoint_can_run_had_another_reason() {
         assert_eq!(Engine::full_with(32.0, 2e4).runs(34.0, 3e4).limits(), [34.0, NONE]);
         assert_eq!(Engine::full_with(32.0, 2e4).runs(40.0, 3e4).limits(), [NONE, NONE]);
-        assert_eq!(Engine::running(60.0, 4e4).is_late_beside(32.0, 2e4).limits(), [NONE, NONE]);
-        let restarted = Engine::running(60.0, 4e4).later().is_late_beside(32.0, 2e4);
+        assert_eq!(Engine::running(60.0, 4e4).late_beside(32.0, 2e4).limits(), [NONE, NONE]);
+        let restarted = Engine::running(60.0, 4e4).later().late_beside(32.0, 2e4);
         assert_eq!(restarted.limits(), [32.0, 2e4]);
     }
 
