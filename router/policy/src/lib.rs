@@ -36,10 +36,11 @@
 //!   short ones. If k gets several requests in each step, those of the last few steps count at least.
 //! - The weights were chosen in the simulator, and checked on random fleets that they were not chosen for.
 //! - Of what is not in device memory, k computes, loads from its node or fetches from a peer whatever costs least.
-//! - Device memory counts as it will be when the request has its turn. The requests ahead of it will have evicted part
-//!   of what is cached now. But a prefix that the prompt shares with one of them will be cached by then, so a second
-//!   request with the same prefix need not go elsewhere and have it computed twice. If k does not report its cache, it has
-//!   what it was sent, less what later requests have displaced.
+//! - Device memory counts as it will be when the request has its turn. The requests ahead of it, also those of other
+//!   routers, will have evicted part of what is cached now, and all of it if they need the memory that running requests leave.
+//!   But a prefix that the prompt shares with a request there stays cached, or will be by then, so a second request with the
+//!   same prefix need not go elsewhere and have it computed twice. If k does not report its cache, it has what it was sent,
+//!   less what later requests have displaced.
 //! - `full`: a wait for room lasts a part of an answer, and those behind it wait, too. And a prompt that is computed where
 //!   memory is short evicts what sessions there will need again. *Fill* is the tokens of all requests at k, those of a
 //!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, the term is

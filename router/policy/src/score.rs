@@ -56,6 +56,8 @@ pub(crate) struct Crowding {
     pub(crate) fill: f64,
     /// The part of that which the request adds.
     pub(crate) added: f64,
+    /// Share of what is cached, and not in use, that the requests ahead of it will have evicted by its turn.
+    pub(crate) evicts: f64,
     /// Time until there is room for the request, relative to the duration of an answer.
     pub(crate) answers: f64,
     /// The same for a limit that cannot be seen, times the chance that there is one.

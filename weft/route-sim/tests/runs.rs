@@ -257,6 +257,22 @@ fn prompts_of_other_routers_do_not_make_an_engine_look_slow() {
     assert!(late < 1.15, "{late}");
 }
 
+/// Running requests take all the memory, so the contexts that agents left there are gone by their turn.
+#[test]
+fn agents_do_not_wait_behind_a_longer_queue_for_a_context_that_it_evicts() {
+    let setup = Setup { replicas: 8, ..fleet("16 H100, 2 routers alone") };
+    let late = late_beside("dynamo", &setup, &traffic("agents").workload(&setup, 1.1, 60.0, 0));
+    assert!(late < 1.03, "{late}");
+}
+
+/// One router may find the engines full before the others do.
+#[test]
+fn a_router_does_not_hold_its_requests_while_others_fill_the_engines() {
+    let setup = fleet("8 H100, 3 routers");
+    let late = late_beside("dynamo", &setup, &traffic("growing chats").workload(&setup, 1.1, 60.0, 0));
+    assert!(late < 1.05, "{late}");
+}
+
 /// Nobody knows where a long answer will end next.
 #[test]
 fn in_overload_no_request_waits_at_one_engine_while_another_has_room() {

@@ -24,6 +24,16 @@ pub(super) struct Weighed<'c, 'a> {
     pub(super) outlook: Outlook,
 }
 
+impl Weighed<'_, '_> {
+    /// This router's share of the requests at these endpoints, with the one that is weighed. The other routers may fill
+    /// the room that it leaves.
+    pub(super) fn own_share(&self) -> f64 {
+        let all: f64 = self.snapshots.iter().map(|snapshot| f64::from(snapshot.in_flight)).sum();
+        let of_others: f64 = self.snapshots.iter().map(|snapshot| f64::from(snapshot.of_others)).sum();
+        1.0 - of_others / (all + 1.0)
+    }
+}
+
 /// State of an endpoint at the time of a decision.
 pub(super) struct Snapshot<'c, 'a> {
     pub(super) candidate: &'c Candidate<'a>,
@@ -67,8 +77,6 @@ pub(super) struct Snapshot<'c, 'a> {
     pub(super) crowding: Crowding,
     /// Leading tokens of the prompt in its device memory.
     pub(super) device_tokens: u32,
-    /// Share of these that will not be evicted before the request's turn.
-    keeps: f64,
     /// As in [`Standing`].
     pub(super) twice_tokens: f64,
 }
@@ -202,7 +210,6 @@ impl Fleet {
             late: endpoint.late,
             crowding: Crowding::default(),
             device_tokens: candidate.device_tokens,
-            keeps: 1.0,
             twice_tokens: 0.0,
         }
     }
@@ -237,7 +244,6 @@ impl Fleet {
                 endpoint.room.set_places(snapshot.candidate.places);
                 snapshot.device_tokens =
                     endpoint.cached_tokens(ask, snapshot.candidate, snapshot.shared_tokens, &cache_size);
-                snapshot.keeps = endpoint.waiting.keeps(memory_tokens);
                 snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, ask.streamed, &seen);
                 if snapshot.candidate.places.is_none() {
                     snapshot.crowding.unseen_answers = seen.unseen_wait(snapshot.in_flight.into(), mean_in_flight);
@@ -255,9 +261,10 @@ impl Fleet {
         holders: &Holders<'_>,
         waiting: f64,
     ) -> Considered {
-        let Snapshot { candidate, rates, coming_tokens, device_tokens, keeps, .. } = snapshot;
+        let Snapshot { candidate, rates, coming_tokens, device_tokens, crowding, .. } = snapshot;
         let (overlap, peer) = holders.overlap(candidate.node.as_ref(), *device_tokens.max(coming_tokens));
-        let kept_tokens = (f64::from(*device_tokens) * keeps) as u32;
+        let unused_tokens = device_tokens.saturating_sub(snapshot.shared_tokens);
+        let kept_tokens = device_tokens - (f64::from(unused_tokens) * crowding.evicts).ceil() as u32;
         let links = match (&peer, &candidate.node) {
             (Some(from), Some(to)) => self.links.free_in(now, from, to),
             _ => 0.0,
@@ -270,7 +277,7 @@ impl Fleet {
             waiting,
             context_tokens: snapshot.context_tokens,
             wait: snapshot.prompt_seconds + snapshot.step_seconds,
-            crowding: snapshot.crowding,
+            crowding: *crowding,
             shared_tokens: snapshot.shared_tokens,
             twice_tokens: snapshot.twice_tokens,
             adapter_seconds: snapshot.adapter_seconds,

@@ -219,7 +219,6 @@ impl Endpoint {
             tokens: ask.tokens,
             own_tokens,
             computed_tokens,
-            added_tokens: computed_tokens + terms.local_tokens + terms.peer_tokens,
             work,
             prefill_seconds,
             computing_seconds: self.prefill.seconds_for(work),
@@ -229,7 +228,7 @@ impl Endpoint {
             loaded: now + Duration::from_secs_f64(fetch_seconds),
             due: now + due,
         };
-        self.freed.allocate(self.scale.of(prompt.added_tokens.into()));
+        self.freed.allocate(self.scale.of((computed_tokens + terms.local_tokens + terms.peer_tokens).into()));
         let alone = self.waiting.add(now, prompt);
         self.waiting.beside(self.others.wait_seconds);
         alone

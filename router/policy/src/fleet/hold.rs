@@ -67,9 +67,12 @@ impl Fleet {
 }
 
 /// Whether a request that has been `held` so long would wait for room at every endpoint.
-fn are_full(now: Instant, Weighed { snapshots, considered, .. }: &Weighed<'_, '_>, held: Duration) -> bool {
+fn are_full(now: Instant, weighed: &Weighed<'_, '_>, held: Duration) -> bool {
+    let Weighed { snapshots, considered, .. } = weighed;
+    // Other routers may not have found the endpoints full yet, and send requests that came later.
+    let held_seconds = held.as_secs_f64() / weighed.own_share();
     let is_full = |(snapshot, one): (&Snapshot<'_, '_>, &Considered)| {
-        let tolerated = SHARE_AT_ENGINE * held.as_secs_f64() + STEPS_MIN * snapshot.duration_of_step();
+        let tolerated = SHARE_AT_ENGINE * held_seconds + STEPS_MIN * snapshot.duration_of_step();
         snapshot.waiting > 0 && one.terms.room_seconds > tolerated
     };
     snapshots.iter().any(|snapshot| is_recent(now, snapshot.late)) && snapshots.iter().zip(considered).all(is_full)

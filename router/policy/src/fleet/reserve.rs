@@ -65,16 +65,14 @@ impl Fleet {
     /// How long a new prompt is held at most.
     pub(super) fn reserve_within(&self, weighed: &Weighed<'_, '_>) -> Duration {
         /// Seconds for each one that a request loses: that delays all the others at its endpoint, which are about as many.
-        const FOR_EACH_LOST: f64 = 32.0;
+        const FOR_EACH_LOST: f64 = 24.0;
         /// The loss is an estimate. This limits what a wrong one costs.
         const SECONDS_MAX: f64 = 10.0;
         if !self.reserve_within.is_zero() {
             return self.reserve_within;
         }
-        // Other routers may fill the room that this one leaves.
-        let all: f64 = weighed.snapshots.iter().map(|snapshot| f64::from(snapshot.in_flight)).sum();
-        let own = (self.requests.len() as f64 / all.max(1.0)).min(1.0);
-        Duration::try_from_secs_f64((FOR_EACH_LOST * weighed.lost_seconds() * own).min(SECONDS_MAX)).unwrap_or_default()
+        let seconds = FOR_EACH_LOST * weighed.lost_seconds() * weighed.own_share();
+        Duration::try_from_secs_f64(seconds.min(SECONDS_MAX)).unwrap_or_default()
     }
 
     /// Learns what was lost of a prompt that goes to the `picked` endpoint.

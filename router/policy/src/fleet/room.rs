@@ -72,6 +72,7 @@ impl Room {
             requests: self.places.unwrap_or(shown.requests),
             tokens: self.memory_tokens().unwrap_or(shown.tokens),
         };
+        let evicts = self.evicts(running.tokens, held.tokens - added_tokens - running.tokens);
         let memory_used = running.tokens / limits.tokens;
         let running = running.requests.max(1.0);
         let others = (held.requests - 1.0).max(running);
@@ -92,7 +93,20 @@ impl Room {
         } else {
             Scarce::Nothing
         };
-        Crowding { fill, added, answers, unseen_answers: 0.0, may_block, scarce }
+        Crowding { fill, added, evicts, answers, unseen_answers: 0.0, may_block, scarce }
+    }
+
+    /// See [`Crowding::evicts`]. The cache is the memory that `running_tokens` leave, and `waiting_tokens` are taken from it.
+    fn evicts(&self, running_tokens: f64, waiting_tokens: f64) -> f64 {
+        /// Memory of a large device, for endpoints whose own is unknown: assuming two or three times too much costs little,
+        /// assuming too little costs much.
+        const DEVICE_TOKENS: f64 = 1e6;
+        /// Share of the memory that counts as cache in any case: what runs is only estimated.
+        const CACHE_MIN: f64 = 0.15;
+        let memory_tokens = self.memory_tokens().unwrap_or(DEVICE_TOKENS);
+        let cache_tokens = (memory_tokens - running_tokens).max(CACHE_MIN * memory_tokens);
+        // Tokens that are requested again were usually used recently, and are not the first to be evicted.
+        (waiting_tokens / cache_tokens).powi(2).min(1.0)
     }
 }
 
@@ -125,6 +139,15 @@ mod tests {
         assert_eq!(ends(&room, 32.0, 3.0, 100.0), 4.0, "others wait already");
         assert_eq!(ends(&room, 20.0, 0.0, 100.0), 0.0);
         assert_eq!(ends(&room, 20.0, 0.0, 2_000.0), 3.0, "a long prompt needs more memory than is free");
+    }
+
+    #[test]
+    fn a_queue_evicts_more_of_the_cache_the_less_memory_running_requests_leave() {
+        let mut room = Room::default();
+        room.set_memory(100_000);
+        let evicts = [0.0, 50_000.0, 80_000.0].map(|running_tokens| room.evicts(running_tokens, 25_000.0));
+        assert_eq!(evicts, [0.0625, 0.25, 1.0]);
+        assert_eq!(room.evicts(100_000.0, 0.0), 0.0, "nothing waits");
     }
 
     /// Twenty answers of 1,000 tokens fit, and their prompts are short.

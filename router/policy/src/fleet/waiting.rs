@@ -32,8 +32,6 @@ pub(super) struct Prompt {
     pub(super) computed_tokens: u32,
     /// [`Priors::work`](crate::Priors::work) for those.
     pub(super) work: u32,
-    /// Tokens that it adds to device memory.
-    pub(super) added_tokens: u32,
     pub(super) prefill_seconds: f64,
     /// Seconds of these in which its tokens are computed. The rest is a step, which it shares with other prompts.
     pub(super) computing_seconds: f64,
@@ -156,17 +154,6 @@ impl WaitingPrompts {
     /// Leading tokens of a prompt that will have been computed for another request by its turn.
     pub(super) fn coming(&self, prompt: &Beginning) -> u32 {
         prompt.shared_tokens(self.prompts.iter().map(|other| &other.beginning))
-    }
-
-    /// Share of the device memory's current contents that will still be there by the turn of a request that came now.
-    pub(super) fn keeps(&self, memory_tokens: u64) -> f64 {
-        /// Capacity of a large device's memory, for endpoints whose own is unknown: assuming two or three times too much
-        /// costs little, assuming too little costs much.
-        const DEVICE_TOKENS: f64 = 1e6;
-        let memory = if memory_tokens > 0 { memory_tokens as f64 } else { DEVICE_TOKENS };
-        let added: f64 = self.prompts.iter().map(|prompt| f64::from(prompt.added_tokens)).sum();
-        // Tokens that are requested again were usually used recently, and are not the first to be evicted.
-        (1.0 - (added / memory).powi(2)).max(0.0)
     }
 
     /// Handles a first token. Returns how long the prefill took, if the request was waiting, and the prompts whose

@@ -100,5 +100,5 @@ fn a_cached_prefix_counts_less_behind_a_queue_that_evicts_it() {
     let behind = fleet.decide(now, &ask(4_000, 0), &only, 0).unwrap();
     assert_eq!(behind.considered[0].overlap.device_tokens, 3_000, "all of it is cached now");
     let computed = behind.terms().computed_tokens;
-    assert!((2_900..2_950).contains(&computed), "800,000 tokens come in before its turn: {computed}");
+    assert!((2_900..3_000).contains(&computed), "800,000 tokens come in before its turn: {computed}");
 }

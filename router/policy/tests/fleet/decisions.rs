@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use weft_policy::{Ask, Candidate, Decision, Fleet, Policy, Priors, Source};
+use weft_policy::{Ask, Beginning, Candidate, Decision, Fleet, Policy, Priors, Source};
 use weft_types::NodeId;
 
 use crate::{PRIORS, ask};
@@ -35,18 +35,22 @@ impl World {
     }
 
     fn decide(&mut self, tokens: u32, candidates: &[Candidate<'_>]) -> Decision {
+        self.send(&ask(tokens), candidates)
+    }
+
+    fn send(&mut self, ask: &Ask, candidates: &[Candidate<'_>]) -> Decision {
         self.dice += 7;
-        self.fleet.decide(self.now, &ask(tokens), candidates, self.dice).unwrap()
+        self.fleet.decide(self.now, ask, candidates, self.dice).unwrap()
     }
 
     fn pass(&mut self, seconds: f64) {
         self.now += Duration::from_secs_f64(seconds);
     }
 
-    fn counts(&mut self, requests: usize, tokens: u32, candidates: &[Candidate<'_>]) -> BTreeMap<String, usize> {
+    fn counts(&mut self, requests: usize, ask: &Ask, candidates: &[Candidate<'_>]) -> BTreeMap<String, usize> {
         let mut counts: BTreeMap<_, _> = NAMES.map(|name| (name.to_owned(), 0)).into();
         for _ in 0..requests {
-            let decision = self.decide(tokens, candidates);
+            let decision = self.send(ask, candidates);
             *counts.get_mut(&decision.endpoint().to_string()).unwrap() += 1;
         }
         counts
@@ -88,7 +92,7 @@ fn the_nodes_own_tier_counts_less_than_the_device_and_more_than_a_peer() {
 fn load_spreads_though_all_share_a_system_prompt_that_one_holds() {
     let mut candidates = cold();
     candidates[0].device_tokens = 512;
-    let counts = World::new(Policy::Weft).counts(100, 1_500, &candidates);
+    let counts = World::new(Policy::Weft).counts(100, &ask(1_500), &candidates);
     assert!(counts.values().all(|count| (15..=45).contains(count)), "{counts:?}");
 }
 
@@ -96,10 +100,9 @@ fn load_spreads_though_all_share_a_system_prompt_that_one_holds() {
 fn overload_spreads_a_hot_prefix_too() {
     let mut candidates = cold();
     candidates[3].device_tokens = 3_008;
-    let counts = World::new(Policy::Weft).counts(400, 4_000, &candidates);
-    assert!(counts.values().all(|count| *count > 0), "{counts:?}");
-    assert!(counts["e3"] > 200, "the holder still gets most: {counts:?}");
-    assert!(counts["e3"] < 350, "but not so much that others idle: {counts:?}");
+    let hot = Ask { beginning: Beginning::new(0, 64, (0..47).collect()), ..ask(4_000) };
+    let counts = World::new(Policy::Weft).counts(400, &hot, &candidates);
+    assert!(counts.values().all(|count| (95..105).contains(count)), "each computes it only once: {counts:?}");
 }
 
 /// Computing the prefix once more is much work, but delays no other request.
@@ -107,7 +110,7 @@ fn overload_spreads_a_hot_prefix_too() {
 fn a_hot_prefix_leaves_no_endpoint_idle() {
     let mut candidates = cold();
     candidates[3].device_tokens = 3_600;
-    let counts = World::new(Policy::Weft).counts(40, 4_000, &candidates);
+    let counts = World::new(Policy::Weft).counts(40, &ask(4_000), &candidates);
     assert!(counts.values().all(|count| *count > 0), "{counts:?}");
 }
 
@@ -125,7 +128,7 @@ fn an_unusable_endpoint_is_never_picked_whatever_it_has_cached() {
         let mut candidates = cold();
         candidates[2].device_tokens = 3_999;
         candidates[2].usable = false;
-        assert_eq!(world.counts(200, 4_000, &candidates)["e2"], 0, "{policy:?}");
+        assert_eq!(world.counts(200, &ask(4_000), &candidates)["e2"], 0, "{policy:?}");
         for candidate in &mut candidates {
             candidate.usable = false;
         }
@@ -218,7 +221,7 @@ fn longest_prefix_ignores_queues() {
         candidate.nodes = &held;
     }
     candidates[3].device_tokens = 1_024;
-    assert_eq!(world.counts(20, 4_000, &candidates)["e1"], 20);
+    assert_eq!(world.counts(20, &ask(4_000), &candidates)["e1"], 20);
 }
 
 #[test]
