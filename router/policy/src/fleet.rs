@@ -12,6 +12,7 @@ mod freed;
 mod hand_over;
 mod held;
 mod hold;
+mod lost;
 mod prefixes;
 mod reserve;
 mod room;

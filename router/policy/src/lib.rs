@@ -15,7 +15,7 @@
 //! answer(k)  = length · (empty step + time to read a token · (context that runs at k + prompt))
 //! others(k)  = (requests beside it at k + 1 + 2 · 8 · those that wait) · prefill(k)
 //!              + requests at k · length · time to read a token · prompt
-//! full(k)    = 2 · haste · room(k) + 64 · min(1, fill(k))⁴ · time to compute the new tokens
+//! full(k)    = 2 · haste · room(k) + (64 · min(1, fill(k))⁴ + 128 · losing(k)) · time to compute the new tokens
 //!              + (8 + 3 · haste) · expected wait for a place, while k may have a limit that is unknown
 //!              + 2 · 8 · (8 + haste) · min(1, fill(k) without the request)⁴ · twice(k) · answer(k)
 //! shared(k)  = followers / (followers + 1) of what computing a common prefix adds to first(k) and others(k)
@@ -45,10 +45,12 @@
 //!   memory is short evicts what sessions there will need again. *Fill* is the tokens of all requests at k, those of a
 //!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, the term is
 //!   0 until an endpoint was full, or has evicted a prompt. Once k is full, each new token evicts one, however many wait: if
-//!   fill counted beyond 1, sessions would move between overloaded endpoints. *Twice* is the share of k's memory that a
-//!   prefix would take which is in use elsewhere, but not at k. Even if k has it cached, that memory is lost to others
-//!   during the answer. If a prefix is in use at k, but by fewer requests than elsewhere, a part of it counts while memory is
-//!   short. Nothing counts where places are scarcer than memory.
+//!   fill counted beyond 1, sessions would move between overloaded endpoints. *Losing* is 1 if the endpoints spend an eighth
+//!   of their time on contexts that were evicted soon after their last use, and less in proportion. Then a session that
+//!   moves evicts others, even where little runs; but not at an endpoint whose memory has never been filled. *Twice* is
+//!   the share of k's memory that a prefix would take which is in use elsewhere, but not at k. Even if k has it cached,
+//!   that memory is lost to others during the answer. If a prefix is in use at k, but by fewer requests than elsewhere, a
+//!   part of it counts while memory is short. Nothing counts where places are scarcer than memory.
 //! - `shared`: a prefix that many requests have is computed once at k for all that follow, so the first does not bear
 //!   the whole cost. Otherwise, an endpoint that lacks a long system prompt would get nothing. The fuller k is, the
 //!   fewer *followers* count.

@@ -19,6 +19,8 @@ pub(crate) struct Outlook {
     pub(crate) followers: f64,
     /// Most requests at any endpoint.
     pub(crate) most_in_flight: f64,
+    /// Share of their time in which the endpoints compute contexts that were evicted soon after their last use.
+    pub(crate) wasted: f64,
 }
 
 /// What determines the cost of a request at an endpoint, apart from the request itself.
@@ -37,6 +39,8 @@ pub(crate) struct Standing {
     /// Seconds until a request that is sent there now would have its turn, if there is room for it.
     pub(crate) wait: f64,
     pub(crate) crowding: Crowding,
+    /// Some of its KV memory has never been used, so a new token evicts nothing.
+    pub(crate) is_fresh: bool,
     /// Leading tokens that the prompt has in common with a request there.
     pub(crate) shared_tokens: u32,
     /// Tokens of a prefix that would take memory there, although it is in use elsewhere.
@@ -88,6 +92,13 @@ const BEHIND: f64 = 2.0;
 /// Weight of a token that is computed while memory is full, relative to the time that it takes.
 const EVICTS: f64 = 64.0;
 
+/// The same while the fleet loses contexts, however little runs at the endpoint: the token evicts one that a session
+/// is going to need, and computing that again evicts the next.
+const EVICTS_CONTEXTS: f64 = 128.0;
+
+/// [`Outlook::wasted`] from which that counts in full.
+const WASTED_MUCH: f64 = 0.125;
+
 impl Outlook {
     /// Most that haste counts. First tokens that come at once must not make everything else irrelevant.
     pub(crate) const HASTE_MAX: f64 = 100.0;
@@ -108,7 +119,7 @@ pub(crate) fn score(outlook: &Outlook, standing: &Standing, priors: &Priors) -> 
 }
 
 fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors) -> Terms {
-    let Outlook { tokens, length, haste, prefix_tokens, followers, most_in_flight } = *outlook;
+    let Outlook { tokens, length, haste, prefix_tokens, followers, most_in_flight, wasted } = *outlook;
     let Standing { overlap, rates, step, in_flight, context_tokens, crowding, adapter_seconds, links, .. } = standing;
     // The last token is always computed, even if it is cached.
     let device = overlap.device_tokens.min(tokens.saturating_sub(1));
@@ -145,7 +156,8 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let behind_seconds = BEHIND * haste * room_seconds;
     let first_weight = FIRST_TOKEN + haste;
     let unseen_seconds = crowding.unseen_answers * length * step.seconds(*context_tokens);
-    let evicts_seconds = EVICTS * fullness * computing_seconds;
+    let losing = if standing.is_fresh { 0.0 } else { (wasted / WASTED_MUCH).min(1.0) };
+    let evicts_seconds = (EVICTS * fullness + EVICTS_CONTEXTS * losing) * computing_seconds;
     // Of the memory that the request adds, this much is for a prefix that is in use elsewhere.
     let added_tokens = tokens.saturating_sub(standing.shared_tokens).max(1);
     let twice = crowding.added * standing.twice_tokens / f64::from(added_tokens);
@@ -198,6 +210,7 @@ mod tests {
             context_tokens: 0.0,
             wait,
             crowding: Crowding::default(),
+            is_fresh: false,
             shared_tokens: 0,
             twice_tokens: 0.0,
             adapter_seconds: 0.0,
@@ -206,8 +219,15 @@ mod tests {
         }
     }
 
-    const OUTLOOK: Outlook =
-        Outlook { tokens: 4_000, length: 100.0, haste: 20.0, prefix_tokens: 0, followers: 0.0, most_in_flight: 0.0 };
+    const OUTLOOK: Outlook = Outlook {
+        tokens: 4_000,
+        length: 100.0,
+        haste: 20.0,
+        prefix_tokens: 0,
+        followers: 0.0,
+        most_in_flight: 0.0,
+        wasted: 0.0,
+    };
 
     /// Loads begin at once, and all tokens of a prompt take equally long.
     fn priors() -> Priors {
@@ -282,6 +302,16 @@ mod tests {
         assert_eq!(cost(1.0, 0) - cost(0.0, 0), 64.0 * 4.0, "4 s of computing fill it");
         assert_eq!(cost(1.0, 0), cost(1.5, 0));
         assert!(cost(1.0, 3_999) < 1.0);
+    }
+
+    #[test]
+    fn a_prompt_costs_more_while_contexts_are_lost_unless_it_evicts_nothing() {
+        let full = |wasted, is_fresh| {
+            let standing = Standing { is_fresh, ..standing(Overlap::default(), 0.0) };
+            score(&Outlook { wasted, ..OUTLOOK }, &standing, &priors()).full_seconds
+        };
+        assert_eq!([0.0, 0.0625, 0.5].map(|wasted| full(wasted, false)), [0.0, 64.0 * 4.0, 128.0 * 4.0]);
+        assert_eq!(full(0.5, true), 0.0);
     }
 
     #[test]

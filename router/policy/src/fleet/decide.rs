@@ -8,7 +8,7 @@ use weft_types::EndpointId;
 
 use super::cache_size::CacheSize;
 use super::endpoint::Endpoint;
-use super::reserve::Lost;
+use super::lost::{self, Lost};
 use super::seen::Seen;
 use super::{Fleet, Routed};
 use crate::holders::Holders;
@@ -75,6 +75,8 @@ pub(super) struct Snapshot<'c, 'a> {
     pub(super) late: Option<Instant>,
     // The rest is known only when the endpoints have been compared.
     pub(super) crowding: Crowding,
+    /// As in [`Standing`].
+    is_fresh: bool,
     /// Leading tokens of the prompt in its device memory.
     pub(super) device_tokens: u32,
     /// As in [`Standing`].
@@ -172,7 +174,16 @@ impl Fleet {
         let spread = (holders as f64 / busy).powi(3);
         // Idle endpoints do not count: if all have to compute the prefix, the sooner the better.
         let followers = spread * self.popular.followers(now, &ask.beginning, prefix_tokens) / busy;
-        Outlook { tokens: ask.tokens, length, haste, prefix_tokens, followers, most_in_flight: most_in_flight.into() }
+        let wasted = lost::wasted(snapshots, length);
+        Outlook {
+            tokens: ask.tokens,
+            length,
+            haste,
+            prefix_tokens,
+            followers,
+            most_in_flight: most_in_flight.into(),
+            wasted,
+        }
     }
 
     fn snapshot<'c, 'a>(&mut self, now: Instant, ask: &Ask, candidate: &'c Candidate<'a>) -> Snapshot<'c, 'a> {
@@ -209,6 +220,7 @@ impl Fleet {
             coming_tokens: own_coming.max(self.coming.tokens(now, &candidate.endpoint, &ask.beginning)),
             late: endpoint.late,
             crowding: Crowding::default(),
+            is_fresh: false,
             device_tokens: candidate.device_tokens,
             twice_tokens: 0.0,
         }
@@ -242,6 +254,7 @@ impl Fleet {
                 let memory_tokens = endpoint.memory_tokens(snapshot.candidate, &cache_size);
                 endpoint.room.set_memory(memory_tokens);
                 endpoint.room.set_places(snapshot.candidate.places);
+                snapshot.is_fresh = !endpoint.freed.has_allocated(memory_tokens);
                 snapshot.device_tokens =
                     endpoint.cached_tokens(ask, snapshot.candidate, snapshot.shared_tokens, &cache_size);
                 snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, ask.streamed, &seen);
@@ -278,6 +291,7 @@ impl Fleet {
             context_tokens: snapshot.context_tokens,
             wait: snapshot.prompt_seconds + snapshot.step_seconds,
             crowding: *crowding,
+            is_fresh: snapshot.is_fresh,
             shared_tokens: snapshot.shared_tokens,
             twice_tokens: snapshot.twice_tokens,
             adapter_seconds: snapshot.adapter_seconds,
@@ -365,7 +379,7 @@ pub(super) fn answering<'c, 'a>(candidates: &'c [Candidate<'a>]) -> impl Iterato
     usable.filter(move |candidate| !(candidate.prefills && has_others))
 }
 
-fn mean_in_flight(snapshots: &[Snapshot<'_, '_>]) -> f64 {
+pub(super) fn mean_in_flight(snapshots: &[Snapshot<'_, '_>]) -> f64 {
     snapshots.iter().map(|snapshot| f64::from(snapshot.in_flight)).sum::<f64>() / snapshots.len() as f64
 }
 

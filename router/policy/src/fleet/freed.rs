@@ -38,6 +38,11 @@ impl Freed {
         self.allocated += tokens;
     }
 
+    /// Whether memory was allocated for so many tokens in all.
+    pub(super) fn has_allocated(&self, tokens: u64) -> bool {
+        self.allocated >= tokens as f64
+    }
+
     /// These `tokens` of a prompt are freed, while so many others are `in_use`.
     pub(super) fn add(&mut self, prompt: &Beginning, tokens: Range<u32>, in_use: f64) {
         for fingerprint in Self::lengths(tokens).filter_map(|length| prompt.prefix(length)) {

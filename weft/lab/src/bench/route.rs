@@ -217,3 +217,19 @@ fn outcome(all: &[(&str, Runs)], setup: &Setup, workload: &Workload) -> Outcome 
     }
     Outcome::new("route", Measured { params, bars })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The contexts of these sessions need more memory than the engines have, and `llmd` hardly ever moves one.
+    #[test]
+    fn sessions_stay_with_their_contexts_while_the_fleet_loses_some() {
+        let setup = Setup::default();
+        let tokens_max = setup.engine.request_tokens_max(workloads::BLOCK_TOKENS);
+        let workload = workloads::load(Path::new("builtin"), workloads::BLOCK_TOKENS, 0.8, tokens_max).unwrap();
+        let [ours, theirs] = ["weft", "llmd"].map(|name| Runs::of(name, &setup, &workload, 2).unwrap());
+        let [hits, first] = [Run::hit_rate, Run::mean_s].map(|figure| ours.mean(figure) / theirs.mean(figure));
+        assert!(hits > 0.95 && first < 0.8, "{hits} of its hits, {first} of its time to the first token");
+    }
+}
