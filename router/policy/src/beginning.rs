@@ -8,6 +8,8 @@ pub struct Beginning {
     space: u64,
     chunk_tokens: u32,
     chunks: Arc<[u64]>,
+    /// The first of them once more: prompts that differ there are compared without a wait for memory.
+    first: Option<u64>,
 }
 
 impl Beginning {
@@ -15,7 +17,7 @@ impl Beginning {
     /// nothing.
     #[must_use]
     pub fn new(space: u64, chunk_tokens: u32, chunks: Arc<[u64]>) -> Self {
-        Self { space, chunk_tokens, chunks }
+        Self { space, chunk_tokens, first: chunks.first().copied(), chunks }
     }
 
     /// The number for its model and tenants.
@@ -41,8 +43,11 @@ impl Beginning {
 
     /// Whether it comes first if prompts are sorted by their spaces, and then like words in a dictionary.
     pub(crate) fn is_before(&self, other: &Self) -> bool {
+        if (self.space, self.first) != (other.space, other.first) {
+            return (self.space, self.first) < (other.space, other.first);
+        }
         let common = self.common(other, 0);
-        (self.space, self.chunks.get(common)) < (other.space, other.chunks.get(common))
+        self.chunks.get(common) < other.chunks.get(common)
     }
 
     /// Most leading tokens that the prompt shares with any one of the `others`.
@@ -54,7 +59,7 @@ impl Beginning {
     /// Leading chunks that both have, but at least `least`. If they have no more, that takes a single comparison.
     fn common(&self, other: &Self, least: usize) -> usize {
         let mut end = self.chunks.len().min(other.chunks.len());
-        if least >= end || self.chunks[least] != other.chunks[least] {
+        if least >= end || self.first != other.first || self.chunks[least] != other.chunks[least] {
             return least;
         }
         let mut common = least + 1;

@@ -1,6 +1,7 @@
 //! A map from endpoint names to values.
 
 use std::cell::Cell;
+use std::ptr;
 
 use weft_types::EndpointId;
 
@@ -49,7 +50,9 @@ impl<T> ByName<T> {
         // After the last one, the next decision begins with the first.
         let next = Some(self.next.get()).filter(|next| *next < self.entries.len()).unwrap_or(0);
         let (before, behind) = self.entries.split_at(next);
-        let found = if behind.first().is_some_and(|(there, _)| there == name) {
+        // Mostly, one name is a clone of the other, and their letters need not be read.
+        let is_name = |there: &EndpointId| ptr::eq(there.name().as_str(), name.name().as_str()) || there == name;
+        let found = if behind.first().is_some_and(|(there, _)| is_name(there)) {
             Ok(next)
         } else if before.last().is_none_or(|(there, _)| there < name)
             && behind.first().is_none_or(|(there, _)| name < there)
