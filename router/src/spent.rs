@@ -35,8 +35,7 @@ impl<B> Spent<B> {
 
     /// Drops the body that is held, after hyper has had its turn to write.
     pub(crate) fn clear(&self) {
-        let body = self.0.lock().take();
-        drop(body);
+        *self.0.lock() = None;
     }
 }
 
@@ -62,7 +61,6 @@ impl<B: Body + Unpin> Body for Lent<B> {
 
 impl<B> Drop for Lent<B> {
     fn drop(&mut self) {
-        self.spent.clear();
         *self.spent.0.lock() = self.body.take();
     }
 }
