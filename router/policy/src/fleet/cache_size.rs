@@ -45,8 +45,14 @@ impl CacheSize {
     }
 
     pub(super) fn learn(&mut self, probe: &Probe) {
+        /// Factor by which a prompt moves the bounds if it is kept beyond them. Ages are estimates: one such prompt does not
+        /// show that all were lost for other reasons.
+        const STEP: f64 = 1.1;
         match probe.was_kept {
-            Some(true) if probe.size >= self.most => *self = Self { least: probe.size, most: f64::INFINITY },
+            Some(true) if probe.size >= self.most => {
+                self.least = probe.size.min(STEP * self.most);
+                self.most = STEP * self.least;
+            }
             Some(true) => self.least = self.least.max(probe.size),
             Some(false) if probe.size > self.least => self.most = self.most.min(probe.size),
             _ => {}
@@ -124,7 +130,16 @@ mod tests {
         assert_eq!(size(&[(9e4, false)]), None, "the engine may have no prefix cache");
         assert_eq!(size(&[(2e5, false), (4e4, true), (9e4, false), (1e4, true)]), Some(6e4));
         assert_eq!(size(&[(4e4, true), (9e4, false), (2e4, false)]), Some(6e4), "that was lost for another reason");
-        assert_eq!(size(&[(1e4, true), (2e4, false), (4e4, true)]), None, "and so was that");
+    }
+
+    #[test]
+    fn prompts_that_are_kept_beyond_the_size_raise_it_step_by_step() {
+        let size = |kept| {
+            let cache = after(&[vec![(1e4, true), (2e4, false)], vec![(8e4, true); kept]].concat());
+            cache.tokens(&cache).unwrap()
+        };
+        assert!((2e4..2.5e4).contains(&size(1)), "its age may be wrong: {}", size(1));
+        assert!((8e4..9e4).contains(&size(10)), "the one that was lost had another reason: {}", size(10));
     }
 
     #[test]

@@ -228,7 +228,10 @@ impl Endpoint {
             loaded: now + Duration::from_secs_f64(fetch_seconds),
             due: now + due,
         };
-        self.freed.allocate(self.scale.of((computed_tokens + terms.local_tokens + terms.peer_tokens).into()));
+        let new_tokens = computed_tokens + terms.local_tokens + terms.peer_tokens;
+        self.freed.allocate(self.scale.of(new_tokens.into()));
+        let reused = ask.tokens.saturating_sub(own_tokens)..ask.tokens.saturating_sub(new_tokens);
+        self.freed.reuse(&ask.beginning, reused, self.scale.of(1.0));
         let alone = self.waiting.add(now, prompt);
         self.waiting.beside(self.others.wait_seconds);
         alone

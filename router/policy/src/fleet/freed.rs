@@ -1,11 +1,12 @@
 //! When the prompts that an endpoint was sent were freed, to tell which of them its engine has evicted since.
 //!
 //! Engines evict what was freed longest ago, and of a prompt its end first (vLLM's `FreeKVCacheBlockQueue`, SGLang's
-//! `RadixCache.evict`). So a prompt is kept until the memory is filled by what was in use when it was freed, and by what
-//! was allocated since. The sum of both is its age, in the engine's tokens.
+//! `RadixCache.evict`). So a prompt is kept until the memory is filled by what was in use when it was freed, by what
+//! was allocated since, and by older prompts that were used again since. The sum is its age, in the engine's tokens.
 //!
 //! A prompt's beginning may have been used later than its end. So it is recorded at a few lengths, two for each doubling.
 
+use std::collections::VecDeque;
 use std::iter::successors;
 use std::ops::Range;
 
@@ -18,13 +19,23 @@ pub(super) struct Freed {
     allocated: f64,
     /// Empty until a prefix is recorded.
     places: Vec<Prefix>,
+    /// The latest times at which a prefix was recorded, the oldest first, and the number of those before them.
+    times: VecDeque<Time>,
+    forgotten: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Prefix {
     fingerprint: u64,
-    /// [`Freed::allocated`] when it was freed, and the tokens that were in use then.
+    /// Number of the [`Time`] at which it was freed.
+    time: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Time {
+    /// [`Freed::allocated`] at that time.
     allocated: f64,
+    /// Tokens that were in use then, or were freed before and have been used since.
     in_use: f64,
 }
 
@@ -45,25 +56,47 @@ impl Freed {
 
     /// These `tokens` of a prompt are freed, while so many others are `in_use`.
     pub(super) fn add(&mut self, prompt: &Beginning, tokens: Range<u32>, in_use: f64) {
-        for fingerprint in Self::lengths(tokens).filter_map(|length| prompt.prefix(length)) {
-            self.places.resize(Self::PLACES, Prefix::default());
-            self.places[place(fingerprint)] = Prefix { fingerprint, allocated: self.allocated, in_use };
+        let mut fingerprints = Self::lengths(tokens).filter_map(|length| prompt.prefix(length)).peekable();
+        if fingerprints.peek().is_none() {
+            return;
+        }
+        if self.times.len() == Self::PLACES {
+            self.times.pop_front();
+            self.forgotten += 1;
+        }
+        let time = self.forgotten + self.times.len() as u64;
+        self.times.push_back(Time { allocated: self.allocated, in_use });
+        self.places.resize(Self::PLACES, Prefix::default());
+        for fingerprint in fingerprints {
+            self.places[place(fingerprint)] = Prefix { fingerprint, time };
+        }
+    }
+
+    /// These `tokens` of a prompt were freed, and are used again. That needs no memory, but they now outlast all that was
+    /// freed after them. `scale`: the engine's tokens for one of the prompt.
+    pub(super) fn reuse(&mut self, prompt: &Beginning, tokens: Range<u32>, scale: f64) {
+        let Range { start, mut end } = tokens;
+        let mut lengths = Self::lengths(tokens).peekable();
+        while let Some(length) = lengths.next() {
+            let shorter = lengths.peek().copied().unwrap_or(start);
+            if let Some(time) = self.time(prompt, length) {
+                let reused = scale * f64::from(end - shorter);
+                self.times.range_mut(time + 1..).for_each(|later| later.in_use += reused);
+            }
+            end = shorter;
         }
     }
 
     /// Age of the last of these `tokens` of a prompt; `None`: it is not known.
     pub(super) fn age(&self, prompt: &Beginning, tokens: Range<u32>) -> Option<f64> {
-        let prefix = self.get(prompt, Self::lengths(tokens).next()?)?;
-        Some(prefix.in_use + self.allocated - prefix.allocated)
+        let [in_use, allocated] = self.parts_of_age(prompt, Self::lengths(tokens).next()?)?;
+        Some(in_use + allocated)
     }
 
     /// Length of a prefix that was freed, and ends in these `tokens`, beyond half of the last. Also the parts of its
-    /// age: the tokens that were in use then, and those that were allocated since.
+    /// age: the tokens that were in use then or used again since, and those that were allocated since.
     pub(super) fn find(&self, prompt: &Beginning, tokens: Range<u32>) -> Option<(u32, [f64; 2])> {
-        let found = |length| {
-            self.get(prompt, length).map(|prefix| (length, [prefix.in_use, self.allocated - prefix.allocated]))
-        };
-        Self::lengths(tokens).take(2).find_map(found)
+        Self::lengths(tokens).take(2).find_map(|length| Some((length, self.parts_of_age(prompt, length)?)))
     }
 
     /// Leading tokens of a prompt that are still cached, if these `tokens` were freed, and those before them are in use.
@@ -76,14 +109,21 @@ impl Freed {
             if kept >= length {
                 return most.min(kept);
             }
-            most = Self::lengths(in_use..length - 1).next().unwrap_or(kept);
+            most = Self::lengths(in_use..length - 1).next().unwrap_or(0).max(kept);
         }
         most
     }
 
-    fn get(&self, prompt: &Beginning, length: u32) -> Option<&Prefix> {
+    fn parts_of_age(&self, prompt: &Beginning, length: u32) -> Option<[f64; 2]> {
+        let Time { allocated, in_use } = self.times.get(self.time(prompt, length)?)?;
+        Some([*in_use, self.allocated - allocated])
+    }
+
+    /// Index of the time at which a prefix was freed. If that is forgotten, it is at least as old as the first.
+    fn time(&self, prompt: &Beginning, length: u32) -> Option<usize> {
         let fingerprint = prompt.prefix(length)?;
-        self.places.get(place(fingerprint)).filter(|prefix| prefix.fingerprint == fingerprint)
+        let prefix = self.places.get(place(fingerprint)).filter(|prefix| prefix.fingerprint == fingerprint)?;
+        usize::try_from(prefix.time.saturating_sub(self.forgotten)).ok()
     }
 
     /// The lengths with two significant bits that end in these tokens, the longest first.
@@ -125,7 +165,7 @@ mod tests {
             freed.allocate(tokens);
             kept(&freed, 1, 0)
         };
-        assert_eq!([30_000.0, 300.0, 4_000.0, 8_000.0, 9_000.0].map(&mut after), [12_800, 12_500, 8_192, 500, 0]);
+        assert_eq!([30_000.0, 300.0, 4_000.0, 8_000.0, 9_000.0].map(&mut after), [12_800, 12_500, 8_500, 500, 0]);
         assert_eq!(kept(&freed, 1, 4_096), 4_096, "what is in use stays");
     }
 
@@ -136,5 +176,31 @@ mod tests {
         freed.allocate(MEMORY);
         freed.add(&prompt(2), 0..12_800, 0.0);
         assert_eq!([kept(&freed, 1, 0), kept(&freed, 2, 0)], [4_096, 12_800]);
+    }
+
+    #[test]
+    fn a_prompt_that_is_used_again_ages_only_those_that_were_freed_after_it() {
+        let mut freed = Freed::default();
+        for document in 1..=3 {
+            freed.add(&prompt(document), 0..12_800, 0.0);
+        }
+        freed.reuse(&prompt(2), 0..12_800, 1.0);
+        let age = |document| freed.age(&prompt(document), 0..12_800);
+        assert_eq!(
+            [1, 3].map(age),
+            [Some(0.0), Some(12_800.0 - 4_096.0)],
+            "the system prompt was freed with the third"
+        );
+    }
+
+    #[test]
+    fn a_prompt_stays_old_after_more_requests_than_are_remembered() {
+        let mut freed = Freed::default();
+        freed.add(&prompt(1), 4_096..12_800, 0.0);
+        for _ in 0..2 * Freed::PLACES {
+            freed.add(&prompt(2), 0..4_096, 0.0);
+            freed.allocate(100.0);
+        }
+        assert_eq!((kept(&freed, 1, 4_096), freed.times.len()), (4_096, Freed::PLACES));
     }
 }

@@ -56,6 +56,23 @@ fn a_prompt_counts_until_later_ones_have_filled_the_memory() {
 }
 
 #[test]
+fn an_older_prompt_that_is_used_again_outlasts_a_newer_one() {
+    let kept = |is_used_again| {
+        let mut router = Router::new(false, 20_000);
+        for document in 1..=3 {
+            router.ask(document, 0, DOCUMENT + 10, true);
+        }
+        if is_used_again {
+            router.ask(1, DOCUMENT, 10, true);
+        }
+        router.ask(4, 0, DOCUMENT + 10, true);
+        router.ask(2, DOCUMENT, 10, true)
+    };
+    assert_eq!(kept(false), DOCUMENT, "the first made room for the fourth");
+    assert!(kept(true) < DOCUMENT / 4, "{}", kept(true));
+}
+
+#[test]
 fn the_size_of_the_memory_is_learnt_from_counts_or_from_first_tokens() {
     for tells in [true, false] {
         let mut router = Router::new(false, 0);
