@@ -301,7 +301,7 @@ mod tests {
     const SETTINGS: Settings = Settings { speeds: SPEEDS, limits: LIMITS, waiting_max: 16, steps_at_once: 1 };
 
     fn start(settings: Settings) -> Arc<Accelerator> {
-        let metrics = Arc::new(Metrics::register(&Registry::new(), "sim", &settings.limits).unwrap());
+        let metrics = Arc::new(Metrics::register(&Registry::new(), "sim").unwrap());
         let accelerator = Accelerator::new(settings, None, metrics);
         tokio::spawn(accelerator.clone().drive());
         accelerator

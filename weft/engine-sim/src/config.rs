@@ -72,6 +72,10 @@ pub struct Config {
     /// generates a token for a health check, which takes a second or more.
     #[serde(default)]
     pub like: Like,
+    /// Whether `/metrics` has the size of the KV memory, as vLLM's does. Without it, a router has to learn that from the
+    /// answers. Default true.
+    #[serde(default = "default_tells_memory")]
+    pub tells_memory: bool,
     /// Maximum wait for blocks from the node. It is never longer than computing the blocks would take. Default 2s.
     #[serde(default = "default_load_deadline", with = "duration")]
     pub load_deadline: Duration,
@@ -122,6 +126,10 @@ fn default_model_key() -> ModelKey {
 
 fn default_kv_bytes_per_token() -> u32 {
     256
+}
+
+fn default_tells_memory() -> bool {
+    true
 }
 
 fn default_load_deadline() -> Duration {
@@ -179,6 +187,7 @@ impl Config {
             preset: None,
             speeds: None,
             like: Like::default(),
+            tells_memory: default_tells_memory(),
             load_deadline: default_load_deadline(),
             node_deadline: default_node_deadline(),
             event_tokens: default_event_tokens(),

@@ -54,9 +54,20 @@ impl Finish {
     }
 }
 
+/// Registers the size of the KV memory, which routers read.
+pub(crate) fn register_memory(registry: &Registry, limits: &Limits) -> Result<(), prometheus::Error> {
+    let memory = Opts::new("vllm:cache_config_info", "Size of the device's KV cache.")
+        .const_label("block_size", limits.block_tokens.to_string())
+        .const_label("engine", "0")
+        .const_label("kv_cache_size_tokens", (limits.blocks as u64 * u64::from(limits.block_tokens)).to_string())
+        .const_label("num_gpu_blocks", limits.blocks.to_string());
+    add(registry, IntGauge::with_opts(memory)?)?.set(1);
+    Ok(())
+}
+
 impl Metrics {
-    /// Creates and registers the metrics. `limits`: what the engine has room for, which routers read.
-    pub(crate) fn register(registry: &Registry, model: &str, limits: &Limits) -> Result<Self, prometheus::Error> {
+    /// Creates and registers the metrics.
+    pub(crate) fn register(registry: &Registry, model: &str) -> Result<Self, prometheus::Error> {
         let opts = |name: &str, help: &str| Opts::new(name, help).const_label("model_name", model);
         let counter = |name, help| add(registry, IntCounter::with_opts(opts(name, help))?);
         let gauge = |name, help| add(registry, IntGauge::with_opts(opts(name, help))?);
@@ -65,12 +76,6 @@ impl Metrics {
             add(registry, Histogram::with_opts(opts)?)
         };
         let finished = opts("vllm:request_success_total", "Requests that ended, by reason.");
-        let memory = Opts::new("vllm:cache_config_info", "Size of the device's KV cache.")
-            .const_label("block_size", limits.block_tokens.to_string())
-            .const_label("engine", "0")
-            .const_label("kv_cache_size_tokens", (limits.blocks as u64 * u64::from(limits.block_tokens)).to_string())
-            .const_label("num_gpu_blocks", limits.blocks.to_string());
-        add(registry, IntGauge::with_opts(memory)?)?.set(1);
         let usage = opts("vllm:kv_cache_usage_perc", "Share of device blocks in use, 0 to 1.");
         Ok(Self {
             running: gauge("vllm:num_requests_running", "Requests in prefill or decode.")?,

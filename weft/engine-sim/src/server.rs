@@ -23,7 +23,7 @@ use crate::answer::Vocabulary;
 use crate::config::{Config, InvalidConfig};
 use crate::engine::Engine;
 use crate::http::Surface;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, register_memory};
 
 /// How long a node that refuses the engine is asked again: a minute. Other engines may have to release memory first.
 const ADMITTED_WITHIN: Duration = Duration::from_secs(60);
@@ -108,7 +108,10 @@ impl EngineSim {
         let listener = TcpListener::bind(config.addr).await.map_err(listen)?;
         let addr = listener.local_addr().map_err(listen)?;
         let url = config.url.clone().unwrap_or_else(|| format!("http://{addr}"));
-        let metrics = Metrics::register(&telemetry.registry, &config.served_models[0], &settings.limits)?;
+        let metrics = Metrics::register(&telemetry.registry, &config.served_models[0])?;
+        if config.tells_memory {
+            register_memory(&telemetry.registry, &settings.limits)?;
+        }
         let node = attach(&config, &files, &url).await?;
         if let Some(node) = &node {
             node.computes(settings.tokens_per_s());

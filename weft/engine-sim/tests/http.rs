@@ -119,6 +119,14 @@ async fn a_shared_prefix_is_computed_once() {
 }
 
 #[tokio::test]
+async fn the_size_of_the_memory_can_be_kept_from_routers() {
+    for tells_memory in [true, false] {
+        let engine = Engine::start(|config| config.tells_memory = tells_memory).await;
+        assert_eq!(engine.get("/metrics").await.contains("kv_cache_size_tokens"), tells_memory);
+    }
+}
+
+#[tokio::test]
 async fn a_prompt_cached_in_full_computes_its_last_block() {
     let engine = Engine::start(|_| {}).await;
     let whole = &prompt(1, 3)[..3 * BLOCK];
