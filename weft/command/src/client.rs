@@ -1,4 +1,4 @@
-//! One streamed request to an OpenAI-compatible server, timed.
+//! One request to an OpenAI-compatible server, timed.
 //!
 //! Only the events that matter are parsed: the first with text tells the time to first token, the last with `usage`
 //! tells where the prompt came from. Parsing every event would make the client the bottleneck of its own measurement.
@@ -23,6 +23,8 @@ use weft_types::WeftUsage;
 const REQUEST_ID: &str = "x-weft-request-id";
 /// Longest event: a usage object is under 1 KiB, a token's chunk too.
 const EVENT_BYTES_MAX: usize = 1 << 20;
+/// Longest answer in one piece: some million tokens.
+const WHOLE_BYTES_MAX: usize = 16 << 20;
 /// Most bytes of an error body that are read for its message.
 const ERROR_BYTES_MAX: usize = 16 << 10;
 
@@ -36,7 +38,7 @@ pub struct Client {
 /// A completely answered request. Times count from the instant at which it was due.
 #[derive(Clone, Copy, Debug)]
 pub struct Answered {
-    /// Time until the first text.
+    /// Time until the first text: all of it, if the answer is not streamed.
     pub first_token: Duration,
     /// Time until the last event of the answer.
     pub last_token: Duration,
@@ -127,7 +129,7 @@ impl Client {
         Self { pool: Pool::builder(TokioExecutor::new()).build(connector), authorization }
     }
 
-    /// Sends `body`, which must ask for a stream with usage, and reads the answer. Also returns the router's id of the
+    /// Sends `body`, and reads the answer. A request for a stream must ask for usage. Also returns the router's id of the
     /// request, which is empty if the server is not weft's router.
     pub async fn ask(
         &self,
@@ -136,13 +138,13 @@ impl Client {
         due: Instant,
         within: Duration,
     ) -> Result<(String, Answered), Failure> {
-        match timeout_at(due + within, self.stream(uri, body, due)).await {
+        match timeout_at(due + within, self.send(uri, body, due)).await {
             Ok(result) => result,
             Err(_) => Err(Failure::Timeout(within)),
         }
     }
 
-    async fn stream(&self, uri: &Uri, body: Bytes, due: Instant) -> Result<(String, Answered), Failure> {
+    async fn send(&self, uri: &Uri, body: Bytes, due: Instant) -> Result<(String, Answered), Failure> {
         let mut request = Request::builder().method(Method::POST).uri(uri).header(CONTENT_TYPE, "application/json");
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, authorization);
@@ -154,6 +156,9 @@ impl Client {
             return Err(Failure::Status { status, message: message(response.into_body()).await });
         }
         let id = response.headers().get(REQUEST_ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
+        if response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json")) {
+            return whole(response.into_body(), due).await.map(|answered| (id, answered));
+        }
         let mut reading = Reading::default();
         let mut body = response.into_body();
         while let Some(frame) = body.frame().await {
@@ -164,6 +169,15 @@ impl Client {
         }
         reading.finish().map(|answered| (id, answered))
     }
+}
+
+/// Reads an answer that comes in one piece.
+async fn whole(body: Incoming, due: Instant) -> Result<Answered, Failure> {
+    let body =
+        Limited::new(body, WHOLE_BYTES_MAX).collect().await.map_err(|error| Failure::BrokenOff(chain(&*error)))?;
+    let mut reading = Reading { done: true, ..Reading::default() };
+    reading.event(&body.to_bytes(), due)?;
+    reading.finish()
 }
 
 /// State of an answer that is being read.

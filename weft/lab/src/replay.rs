@@ -284,6 +284,15 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_answer_that_is_not_streamed_has_its_first_token_with_the_last() {
+        let engine = engine(|config| config.event_tokens = 1).await;
+        let workload = Arc::into_inner(workload_of(10, Api::Chat)).unwrap().streamed(false);
+        let report = replay_all(engine.url(), Loop::Open, &Arc::new(workload)).await;
+        assert_eq!((report.failed(), report.ttft_s.mean), (0, report.e2e_s.mean), "{:?}", report.failures);
+        assert!(report.prompt_tokens > 0, "its usage is read");
+    }
+
+    #[tokio::test]
     async fn nothing_is_sent_before_it_is_due() {
         let engine = engine(|_| {}).await;
         let workload = workload_of(5, Api::Completions);

@@ -63,6 +63,7 @@ pub(crate) struct Workload {
     files: Arc<ModelFiles>,
     model: String,
     api: Api,
+    is_streamed: bool,
     block_size: BlockSize,
     /// Bound of each row.
     bounds: Vec<Bound>,
@@ -81,7 +82,8 @@ struct Body<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     tool_choice: Option<Value>,
     stream: bool,
-    stream_options: StreamOptions,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream_options: Option<StreamOptions>,
 }
 
 #[derive(Serialize)]
@@ -119,9 +121,14 @@ impl Workload {
         let expander = Expander::new(&files, block_tokens, seed)?;
         let model = model.to_owned();
         let bounds = Vec::new();
-        let mut workload = Self { rows, arrivals, expander, files, model, api, block_size, bounds };
+        let mut workload = Self { rows, arrivals, expander, files, model, api, is_streamed: true, block_size, bounds };
         workload.bounds = workload.count()?;
         Ok(workload)
+    }
+
+    /// Sets whether answers are streamed, as they are by default, or come in one piece.
+    pub(crate) fn streamed(self, is_streamed: bool) -> Self {
+        Self { is_streamed, ..self }
     }
 
     /// Leaves out requests whose prompt and answer together have more than `tokens_max` tokens. Returns their number.
@@ -205,8 +212,8 @@ impl Workload {
             max_tokens: row.output_length.max(1),
             ignore_eos: true,
             tool_choice: (self.api == Api::Chat && row.calls_tool).then(|| json!({"function": {"name": "bash"}})),
-            stream: true,
-            stream_options: StreamOptions { include_usage: true },
+            stream: self.is_streamed,
+            stream_options: self.is_streamed.then_some(StreamOptions { include_usage: true }),
         };
         Ok(serde_json::to_vec(&body)?.into())
     }
