@@ -58,9 +58,12 @@ pub(crate) struct FleetArgs {
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
     /// Run the cells with real processes instead, in front of simulated engines: some minutes each. weft's policy is
-    /// compared with `round-robin` and `least-requests`. The fleets `not streamed` and `memory unknown` are left out.
+    /// compared with `round-robin` and `least-requests`. An answer that is not streamed has its first token with the last.
     #[arg(long, requires = "only")]
     processes: bool,
+    /// Runs with real processes that are under way at the same time. One on a few L4 takes about a sixth of a core.
+    #[arg(long, default_value_t = 1, requires = "processes", value_parser = clap::value_parser!(u16).range(1..))]
+    jobs: u16,
     /// Folder with the virtual environments `sglang-router` and `vllm-router` (`make peers`), to compare with them, too.
     #[arg(long, value_name = "FOLDER", requires = "processes")]
     peers: Option<PathBuf>,
@@ -103,8 +106,6 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
     }
     let seconds = args.seconds.unwrap_or(if args.processes { 60 } else { 600 });
     let mut cells = cells(args.common.quick, &args.only, seconds.into());
-    // A client does not see the first token of an answer in one piece, and `engine-sim` always tells its memory.
-    cells.retain(|cell| !args.processes || cell.setup.unstreamed == 0.0 && cell.setup.tells_memory);
     ensure!(
         !cells.is_empty(),
         "no cell to run is named '{}': expected a part of a name such as {}",
@@ -114,10 +115,10 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
     for cell in &mut cells {
         cell.setup.reserve_within = Duration::from_secs(args.reserve_within);
     }
-    let FleetArgs { common, processes, peers, policy, seeds, .. } = args;
+    let FleetArgs { common, processes, jobs, peers, policy, seeds, .. } = args;
     let seeds = if common.quick { 1 } else { seeds };
     let waits = if processes {
-        scratch::with(None, processes::compare(&cells, seeds, peers.as_deref())).await?
+        scratch::with(None, processes::compare(&cells, seeds, jobs.into(), peers.as_deref())).await?
     } else {
         let cells = cells.clone();
         on_a_thread(move || simulate(&cells, &policy, seeds)).await?

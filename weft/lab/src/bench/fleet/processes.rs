@@ -3,14 +3,19 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::ensure;
 use futures_util::future::try_join_all;
+use indicatif::ProgressBar;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::try_join;
 use weft_types::BlockSize;
 
 use super::running::{Contender, RunningFleet};
+use super::waits::Run;
 use super::{Cell, Waits};
+use crate::bench::on_a_thread;
 use crate::bench::peers::{Peer, ensure_installed};
 use crate::replay::{Api, Loop, Preparation, ReplayConfig, Source, Workload, progress_bar, replay, shipped_model};
 use crate::workload::{Row, SessionId};
@@ -19,48 +24,74 @@ use crate::workload::{Row, SessionId};
 const PLAIN: [&str; 2] = ["round-robin", "least-requests"];
 /// Routers that it is compared with if they are installed.
 const PEERS: [Peer; 2] = [Peer::SGLANG, Peer::VLLM];
+/// Longest time for an answer: long ones take minutes on overloaded engines.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3600);
 
-/// Runs the cells one after the other, each so many times. `peers`: folder with other routers.
-pub(super) async fn compare(cells: &[Cell], seeds: u64, peers: Option<&Path>) -> anyhow::Result<Vec<Waits>> {
+/// Runs each cell so many times, with up to `jobs` runs at once. `peers`: folder with other routers.
+pub(super) async fn compare(
+    cells: &[Cell],
+    seeds: u64,
+    jobs: usize,
+    peers: Option<&Path>,
+) -> anyhow::Result<Vec<Waits>> {
     ensure_installed(peers.into_iter().flat_map(|folder| PEERS.map(|peer| peer.program(folder))))?;
-    let mut all = Vec::new();
-    for cell in cells {
-        let mut contenders = vec![Contender::Weft("weft")];
-        contenders.extend(PLAIN.map(Contender::Weft));
-        // Each has its own way of adding and removing engines.
-        if let Some(folder) = peers.filter(|_| cell.setup.part.is_none()) {
-            contenders.extend(PEERS.map(|peer| Contender::Peer(peer, folder)));
-        }
-        let mut runs = Vec::new();
-        for seed in 0..seeds {
-            runs.push(run(cell, &contenders, seed).await?);
-        }
-        all.push(Waits::mean(contenders[1..].iter().map(Contender::name), &runs));
+    let turns =
+        Turns { running: Semaphore::new(jobs), starting: Mutex::new(()), progress: progress_bar(0, "replaying") };
+    let waits = cells.iter().map(async |cell| {
+        let contenders = contenders(cell, peers);
+        let runs = try_join_all((0..seeds).map(|seed| run(cell, &contenders, seed, &turns))).await?;
+        Ok(Waits::mean(contenders[1..].iter().map(Contender::name), &runs))
+    });
+    let waits = try_join_all(waits).await;
+    turns.progress.finish_and_clear();
+    waits
+}
+
+/// What all runs share.
+struct Turns {
+    running: Semaphore,
+    /// Held while the processes of a run start: two runs might find the same port free.
+    starting: Mutex<()>,
+    /// Counts the requests of the runs that have begun.
+    progress: ProgressBar,
+}
+
+/// weft's own policy comes first.
+fn contenders<'p>(cell: &Cell, peers: Option<&'p Path>) -> Vec<Contender<'p>> {
+    let mut contenders = vec![Contender::Weft("weft")];
+    contenders.extend(PLAIN.map(Contender::Weft));
+    // Each has its own way of adding and removing engines.
+    if let Some(folder) = peers.filter(|_| cell.setup.part.is_none()) {
+        contenders.extend(PEERS.map(|peer| Contender::Peer(peer, folder)));
     }
-    Ok(all)
+    contenders
 }
 
 /// The figures of one run, for each contender.
-async fn run(cell: &Cell, contenders: &[Contender<'_>], seed: u64) -> anyhow::Result<Vec<[f64; 4]>> {
-    let workload = Arc::new(workload(cell, seed)?);
+async fn run(cell: &Cell, contenders: &[Contender<'_>], seed: u64, turns: &Turns) -> anyhow::Result<Run> {
+    let _running = turns.running.acquire().await?;
+    let starting = turns.starting.lock().await;
+    let copy = *cell;
+    let workload = Arc::new(on_a_thread(move || workload(&copy, seed)).await?);
     let mut fleets = Vec::new();
     for contender in contenders {
         fleets.push(RunningFleet::start(&cell.setup, *contender).await?);
     }
-    let progress = progress_bar((fleets.len() * workload.len()) as u64, "replaying");
+    drop(starting);
+    turns.progress.inc_length((fleets.len() * workload.len()) as u64);
     let replays = fleets.iter().map(async |fleet| {
         let config = ReplayConfig {
             urls: fleet.urls(),
             arrivals: Loop::Closed,
+            timeout: ANSWER_WITHIN,
             in_flight_max: workload.len().max(1).try_into()?,
             ..ReplayConfig::new("")
         };
-        let shown = progress.clone();
+        let shown = turns.progress.clone();
         let replayed = replay(&config, &workload, Arc::new(move |_| shown.inc(1)));
         try_join!(replayed, fleet.change()).map(|(report, ())| report)
     });
     let reports = try_join_all(replays).await?;
-    progress.finish_and_clear();
     let mut figures = Vec::new();
     for (contender, report) in contenders.iter().zip(reports) {
         let name = cell.name();
@@ -99,7 +130,7 @@ fn workload(cell: &Cell, seed: u64) -> anyhow::Result<Workload> {
             next = request.next.map(|next| &simulated.requests[next]);
         }
     }
-    Workload::prepare(Preparation {
+    let workload = Workload::prepare(Preparation {
         source: Source::Rows { rows, block_tokens: simulated.block_tokens },
         requests: usize::MAX,
         api: Api::Chat,
@@ -107,5 +138,6 @@ fn workload(cell: &Cell, seed: u64) -> anyhow::Result<Workload> {
         files: Arc::new(shipped_model()?),
         model: "sim-8b",
         block_size: BlockSize::DEFAULT,
-    })
+    })?;
+    Ok(workload.streamed(cell.setup.unstreamed == 0.0))
 }

@@ -156,7 +156,7 @@ fn engine_config(setup: &Setup, replica: usize, addr: SocketAddr, model: &Path) 
     let Speeds { step_s, request_s, context_s, token_s, pair_s } = speeds.times(setup.factor(replica));
     json!({
         "endpoint": format!("engine-{replica}"), "addr": addr, "model_folder": model, "device_tokens": device_tokens,
-        "max_num_seqs": requests, "max_num_batched_tokens": step_tokens,
+        "max_num_seqs": requests, "max_num_batched_tokens": step_tokens, "tells_memory": setup.tells_memory,
         "speeds": { "step_s": step_s, "request_s": request_s, "context_s": context_s, "token_s": token_s, "pair_s": pair_s },
     })
 }
