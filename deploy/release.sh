@@ -19,8 +19,9 @@ done
 # is used.
 crates=${CARGO_HOME:-$HOME/.cargo}
 cd "$top"
-# Cargo does not know the wrapper's files: with their hash among the flags, it compiles again after a change.
-flags=$(cat "$top/deploy/rustc.sh" "$top/deploy/router.profdata" | sha256sum | cut -c1-16)
+# Cargo does not watch the wrapper: with its hash among the flags, it compiles again after a change. It does watch the profile,
+# which rustc lists among the files that a crate depends on.
+flags=$(sha256sum <"$top/deploy/rustc.sh" | cut -c1-16)
 export RUSTFLAGS="--remap-path-prefix=$crates=/cargo --remap-path-prefix=$top=/weft --remap-path-prefix=$out=/build --cfg=wrapper=\"$flags\""
 export CFLAGS="-ffile-prefix-map=$crates=/cargo -ffile-prefix-map=$top=/weft -ffile-prefix-map=$out=/build"
 export CARGO_PROFILE_RELEASE_LTO=thin
