@@ -78,8 +78,11 @@ impl Freed {
         let Range { start, mut end } = tokens;
         let mut lengths = Self::lengths(tokens).peekable();
         while let Some(length) = lengths.next() {
+            let time = self.time(prompt, length);
+            // Most of a prompt was freed at one time, and takes one pass.
+            while lengths.next_if(|shorter| self.time(prompt, *shorter) == time).is_some() {}
             let shorter = lengths.peek().copied().unwrap_or(start);
-            if let Some(time) = self.time(prompt, length) {
+            if let Some(time) = time {
                 let reused = scale * f64::from(end - shorter);
                 self.times.range_mut(time + 1..).for_each(|later| later.in_use += reused);
             }
