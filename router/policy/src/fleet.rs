@@ -13,6 +13,7 @@ mod hand_over;
 mod held;
 mod hold;
 mod lost;
+mod overflow;
 mod prefixes;
 mod reserve;
 mod room;

@@ -16,7 +16,7 @@
 //! others(k)  = (requests beside it at k + 1 + 2 · 8 · those that wait) · prefill(k)
 //!              + requests at k · length · time to read a token · prompt
 //! full(k)    = 2 · haste · room(k) + (64 · min(1, fill(k))⁴ + 128 · losing(k)) · time to compute the new tokens
-//!              + (8 + 3 · haste) · expected wait for a place, while k may have a limit that is unknown
+//!              + (8 + 3 · haste) · expected wait for a place or for memory, while k may have a limit that is unknown
 //!              + 2 · 8 · (8 + haste) · min(1, fill(k) without the request)⁴ · twice(k) · answer(k)
 //! shared(k)  = followers / (followers + 1) of what computing a common prefix adds to first(k) and others(k)
 //! copies(k)  = tokens copied to k's node · time to compute a token, if copies fill 5 % of its tiers
@@ -64,7 +64,8 @@
 //! reason. Endpoints of a model count as equally fast until their answers show a difference of a fifth. The first tokens of
 //! non-streamed answers are never seen: they are assumed to come as predicted, as far as there is room, but not before that
 //! of a streamed answer ahead. Without any streams, the speed of prompts follows from the duration of steps. Until its
-//! [`Places`] are known, an endpoint with more requests than the others, and than any has run, may have none left.
+//! [`Places`] are known, an endpoint with more requests than the others, and than any has run, may have none left. Until the
+//! size of its memory is known, answers may outgrow that of an endpoint which holds more than the others.
 //! `docs/routing-study.md` compares the policy with others.
 //!
 //! Before that, [`Queue`] decides which requests are admitted at all, [`Fleet::holds`] whether one waits in the router

@@ -216,6 +216,18 @@ fn rare_system_prompts_gather_at_some_engines_once_memory_is_short() {
     assert!(ours < 1.03 * theirs, "{ours} {theirs}");
 }
 
+/// An engine is full in few of the runs, but then first tokens wait for many seconds. `llmd` sees the memory in use.
+#[test]
+fn long_answers_do_not_outgrow_a_memory_of_unknown_size_while_others_have_room() {
+    let setup = fleet("3 L4, memory unknown");
+    let mean_s = |name| {
+        let workloads = (0..48).map(|seed| traffic("long answers").workload(&setup, 0.7, 600.0, seed));
+        workloads.map(|workload| run(name, &setup, &workload).mean_s()).sum::<f64>()
+    };
+    let [ours, theirs] = ["weft", "llmd"].map(mean_s);
+    assert!(ours < 1.15 * theirs, "{ours} {theirs}");
+}
+
 #[test]
 fn several_routers_keep_long_queues_equally_long() {
     let late = mostly_late_beside("dynamo", &fleet("8 H100, 3 routers"), traffic("agents"), 1.1, 40.0, 2);

@@ -9,6 +9,7 @@ use weft_types::EndpointId;
 use super::cache_size::CacheSize;
 use super::endpoint::Endpoint;
 use super::lost::{self, Lost};
+use super::overflow::{Taken, expect_overflow};
 use super::seen::Seen;
 use super::{Fleet, Routed};
 use crate::holders::Holders;
@@ -75,6 +76,7 @@ pub(super) struct Snapshot<'c, 'a> {
     pub(super) late: Option<Instant>,
     // The rest is known only when the endpoints have been compared.
     pub(super) crowding: Crowding,
+    pub(super) taken: Taken,
     /// As in [`Standing`].
     is_fresh: bool,
     /// Leading tokens of the prompt in its device memory.
@@ -220,6 +222,7 @@ impl Fleet {
             coming_tokens: own_coming.max(self.coming.tokens(now, &candidate.endpoint, &ask.beginning)),
             late: endpoint.late,
             crowding: Crowding::default(),
+            taken: Taken::default(),
             is_fresh: false,
             device_tokens: candidate.device_tokens,
             twice_tokens: 0.0,
@@ -239,7 +242,7 @@ impl Fleet {
         let mean_in_flight = mean_in_flight(snapshots);
         let seen = Seen::at_any(snapshots.iter().map(|snapshot| &snapshot.seen));
         let cache_size = CacheSize::of_all(snapshots.iter().map(|snapshot| snapshot.cache_size));
-        for snapshot in snapshots {
+        for snapshot in &mut *snapshots {
             // First tokens in a queue with other routers' prompts show nothing. The few that came before it formed would
             // make equal endpoints look unequal for as long as it lasts.
             snapshot.rates.prefill = if snapshot.others_wait && snapshot.prompt_seconds > LONG_QUEUE_SECONDS {
@@ -258,11 +261,13 @@ impl Fleet {
                 snapshot.device_tokens =
                     endpoint.cached_tokens(ask, snapshot.candidate, snapshot.shared_tokens, &cache_size);
                 snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, ask.streamed, &seen);
+                snapshot.taken = endpoint.taken();
                 if snapshot.candidate.places.is_none() {
                     snapshot.crowding.unseen_answers = seen.unseen_wait(snapshot.in_flight.into(), mean_in_flight);
                 }
             }
         }
+        expect_overflow(snapshots, seen.most_tokens());
     }
 
     /// Cost of the request at an endpoint. `waiting`: as in [`Standing`].

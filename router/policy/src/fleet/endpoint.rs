@@ -7,6 +7,7 @@ use super::cache_size::CacheSize;
 use super::freed::Freed;
 use super::held::Held;
 use super::lost::Lost;
+use super::overflow::Taken;
 use super::prefixes::Prefixes;
 use super::room::{Demand, Room};
 use super::running::Running;
@@ -165,6 +166,11 @@ impl Endpoint {
         let prompts = self.scale.of(self.prefixes.tokens() as f64);
         let tokens = prompts + self.generated_by_all() + self.others.held_tokens as f64;
         Held { requests, tokens: tokens + Self::SLACK_TOKENS * requests }
+    }
+
+    /// The KV memory that they take.
+    pub(super) fn taken(&self) -> Taken {
+        Taken { tokens: self.held().tokens, generated: self.generated_by_all() }
     }
 
     /// Those of them that run.
