@@ -283,6 +283,20 @@ mod tests {
         }
     }
 
+    /// vLLM refuses a `tool_choice` that is not among the `tools`, and sglang-router 0.3.2 one without a `type`.
+    #[test]
+    fn all_chats_declare_the_tool_that_some_call() {
+        let workload = workload(Api::Chat);
+        let named = serde_json::json!({"type": "function", "function": {"name": "bash"}});
+        let none = serde_json::json!("none");
+        assert!(workload.rows().iter().any(|row| row.calls_tool));
+        for (number, row) in workload.rows().iter().enumerate() {
+            let body: serde_json::Value = serde_json::from_slice(&workload.body(number).unwrap()).unwrap();
+            assert_eq!(body["tools"][0]["function"]["name"], "bash");
+            assert_eq!(&body["tool_choice"], if row.calls_tool { &named } else { &none });
+        }
+    }
+
     #[tokio::test]
     async fn an_answer_that_is_not_streamed_has_its_first_token_with_the_last() {
         let engine = engine(|config| config.event_tokens = 1).await;

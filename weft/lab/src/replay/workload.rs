@@ -64,6 +64,8 @@ pub(crate) struct Workload {
     model: String,
     api: Api,
     is_streamed: bool,
+    /// Some of its requests are chats whose answers call a tool.
+    has_tool: bool,
     block_size: BlockSize,
     /// Bound of each row.
     bounds: Vec<Bound>,
@@ -78,7 +80,10 @@ struct Body<'a> {
     messages: Option<[Message; 1]>,
     max_tokens: u32,
     ignore_eos: bool,
-    /// Has the answer call a tool.
+    /// The same in all requests, because chat templates put them first. vLLM refuses a `tool_choice` without them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tools: Option<[Value; 1]>,
+    /// Whether the answer calls the tool.
     #[serde(skip_serializing_if = "Option::is_none")]
     tool_choice: Option<Value>,
     stream: bool,
@@ -121,7 +126,9 @@ impl Workload {
         let expander = Expander::new(&files, block_tokens, seed)?;
         let model = model.to_owned();
         let bounds = Vec::new();
-        let mut workload = Self { rows, arrivals, expander, files, model, api, is_streamed: true, block_size, bounds };
+        let has_tool = api == Api::Chat && rows.iter().any(|row| row.calls_tool);
+        let mut workload =
+            Self { rows, arrivals, expander, files, model, api, is_streamed: true, has_tool, block_size, bounds };
         workload.bounds = workload.count()?;
         Ok(workload)
     }
@@ -205,13 +212,18 @@ impl Workload {
             Api::Completions => None,
             Api::Chat => Some(self.files.decode(&tokens).context("cannot write a prompt as text")?),
         };
+        let tool = |function: Value| json!({"type": "function", "function": function});
+        let choice = || if row.calls_tool { tool(json!({"name": "bash"})) } else { json!("none") };
         let body = Body {
             model: &self.model,
             prompt: text.is_none().then_some(&tokens),
             messages: text.map(|content| [Message { role: "user", content }]),
             max_tokens: row.output_length.max(1),
             ignore_eos: true,
-            tool_choice: (self.api == Api::Chat && row.calls_tool).then(|| json!({"function": {"name": "bash"}})),
+            tools: self
+                .has_tool
+                .then(|| [tool(json!({"name": "bash", "parameters": {"type": "object", "properties": {}}}))]),
+            tool_choice: self.has_tool.then(choice),
             stream: self.is_streamed,
             stream_options: self.is_streamed.then_some(StreamOptions { include_usage: true }),
         };
