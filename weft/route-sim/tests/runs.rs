@@ -204,28 +204,27 @@ fn answers_in_one_piece_do_not_queue_at_one_engine_while_another_has_room() {
     }
 }
 
+/// Mean time to the first token over several seeds, divided by that under another rule.
+fn mean_beside(other: &str, setup: &Setup, traffic: Traffic, load: f64, span_s: f64, seeds: u64) -> f64 {
+    let [ours, theirs] = ["weft", other].map(|name| {
+        let workloads = (0..seeds).map(|seed| traffic.workload(setup, load, span_s, seed));
+        workloads.map(|workload| run(name, setup, &workload).mean_s()).sum::<f64>()
+    });
+    ours / theirs
+}
+
 /// Until an engine is full, nothing speaks against having all three system prompts at each.
 #[test]
 fn rare_system_prompts_gather_at_some_engines_once_memory_is_short() {
-    let setup = fleet("3 L4, memory unknown");
-    let mean_s = |name| {
-        let workloads = (0..4).map(|seed| traffic("three applications").workload(&setup, 1.1, 300.0, seed));
-        workloads.map(|workload| run(name, &setup, &workload).mean_s()).sum::<f64>()
-    };
-    let [ours, theirs] = ["weft", "gie"].map(mean_s);
-    assert!(ours < 1.03 * theirs, "{ours} {theirs}");
+    let mean = mean_beside("gie", &fleet("3 L4, memory unknown"), traffic("three applications"), 1.1, 300.0, 4);
+    assert!(mean < 1.03, "{mean}");
 }
 
 /// An engine is full in few of the runs, but then first tokens wait for many seconds. `llmd` sees the memory in use.
 #[test]
 fn long_answers_do_not_outgrow_a_memory_of_unknown_size_while_others_have_room() {
-    let setup = fleet("3 L4, memory unknown");
-    let mean_s = |name| {
-        let workloads = (0..48).map(|seed| traffic("long answers").workload(&setup, 0.7, 600.0, seed));
-        workloads.map(|workload| run(name, &setup, &workload).mean_s()).sum::<f64>()
-    };
-    let [ours, theirs] = ["weft", "llmd"].map(mean_s);
-    assert!(ours < 1.15 * theirs, "{ours} {theirs}");
+    let mean = mean_beside("llmd", &fleet("3 L4, memory unknown"), traffic("long answers"), 0.7, 600.0, 48);
+    assert!(mean < 1.15, "{mean}");
 }
 
 #[test]
