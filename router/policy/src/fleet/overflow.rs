@@ -18,7 +18,7 @@ impl Taken {
     /// Expected wait for memory, beyond that at an endpoint with the `mean` tokens, relative to the duration of an answer.
     /// `most`: tokens that are known to fit.
     fn wait(self, mean: f64, most: f64) -> f64 {
-        /// Engines have memory for this many tokens.
+        /// Assumed to fit in any case: a few answers at an idle fleet are no risk.
         const TOKENS_MIN: f64 = 16_384.0;
         /// Chance that the memory ends soon after the most that was seen to fit. It and the powers below were chosen in the
         /// simulator, so that sessions, whose prompts take most of the memory, do not move for it.
