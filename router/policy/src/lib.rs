@@ -15,10 +15,13 @@
 //! answer(k)  = length · (empty step + time to read a token · (context that runs at k + prompt))
 //! others(k)  = (requests beside it at k + 1 + 2 · 8 · those that wait) · prefill(k)
 //!              + requests at k · length · time to read a token · prompt
-//! full(k)    = 2 · haste · room(k) + (64 · min(1, fill(k))⁴ + 128 · losing(k)) · time to compute the new tokens
+//! full(k)    = 2 · haste · room(k) + displaces(k) · time to compute the new tokens
 //!              + (8 + 3 · haste) · expected wait for a place or for memory, while k may have a limit that is unknown
 //!              + 2 · 8 · (8 + haste) · min(1, fill(k) without the request)⁴ · twice(k) · answer(k)
+//! displaces(k) = max(64 · min(1, fill(k))⁴ · (1 - losing), 256 · share of the places that is taken everywhere²)
+//!              + max(2, 96 · losing), unless the prompt fits into memory of k that was never used
 //! shared(k)  = followers / (followers + 1) of what computing a common prefix adds to first(k) and others(k)
+//!              + spared · length · time to read a token · that prefix, if k is idle
 //! copies(k)  = tokens copied to k's node · time to compute a token, if copies fill 5 % of its tiers
 //! avoided(k) = how long other endpoints are still preferred, if k was full or late
 //! ```
@@ -34,7 +37,7 @@
 //! - For each request that waits at k, two more are likely to wait behind this one: queues that have formed grow. *Those
 //!   that wait* are counted by the time that their prompts take, so a queue of a few long prompts counts like one of many
 //!   short ones. If k gets several requests in each step, those of the last few steps count at least.
-//! - The weights were chosen in the simulator, and checked on random fleets that they were not chosen for.
+//! - The weights were chosen in the simulator. `weft bench fleet --random` checks them on other fleets.
 //! - Of what is not in device memory, k computes, loads from its node or fetches from a peer whatever costs least.
 //! - Device memory counts as it will be when the request has its turn. The requests ahead of it, also those of other
 //!   routers, will have evicted part of what is cached now, and all of it if they need the memory that running requests leave.
@@ -47,13 +50,15 @@
 //!   0 until an endpoint was full, or has evicted a prompt. Once k is full, each new token evicts one, however many wait: if
 //!   fill counted beyond 1, sessions would move between overloaded endpoints. *Losing* is 1 if the endpoints spend an eighth
 //!   of their time on contexts that were evicted soon after their last use, and less in proportion. Then a session that
-//!   moves evicts others, even where little runs; but not at an endpoint whose memory has never been filled. *Twice* is
+//!   moves evicts others, even where little runs; but not at an endpoint whose memory has never been filled. While all
+//!   places are taken, a prompt that is computed keeps every answer at k in its place for longer. *Twice* is
 //!   the share of k's memory that a prefix would take which is in use elsewhere, but not at k. Even if k has it cached,
 //!   that memory is lost to others during the answer. If a prefix is in use at k, but by fewer requests than elsewhere, a
 //!   part of it counts while memory is short. Nothing counts where places are scarcer than memory.
 //! - `shared`: a prefix that many requests have is computed once at k for all that follow, so the first does not bear
 //!   the whole cost. Otherwise, an endpoint that lacks a long system prompt would get nothing. The fuller k is, the
-//!   fewer *followers* count.
+//!   fewer *followers* count. A prefix that few endpoints have, such as a document, draws its requests to these, where they
+//!   slow each other down: *spared* is how many answers they need not run beside if one more endpoint has it.
 //! - `adapter`: time to load the request's adapter × likelihood that k must; 0 if k answers far fewer than others.
 //! - `copies`: if a session moves, its blocks are copied, and the tiers have less room for others. Tokens count as
 //!   copied if another node has them and k's has not, whether k fetches or computes them. A few copies do no harm, but

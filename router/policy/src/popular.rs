@@ -25,9 +25,8 @@ impl Popular {
     const PLACES: usize = 1024;
     /// Time after which a use counts for a third.
     const SECONDS: f64 = 30.0;
-    /// Requests that are expected for each use: so those of the next two minutes. Who is the first to compute a prefix at
-    /// an endpoint waits for sure, while gains that are further away may never come.
-    const FOLLOWERS: f64 = 4.0;
+    /// Most requests that are expected for each use: so those of the next half hour.
+    const FOLLOWERS_MAX: f64 = 64.0;
 
     /// Counts a prompt that has so many leading tokens in common with a request in flight.
     pub(crate) fn add(&mut self, now: Instant, prompt: &Beginning, tokens: u32) {
@@ -35,9 +34,11 @@ impl Popular {
         self.places[place(prefix)] = Some(Uses { prefix, count: self.count(now, prefix) + 1.0, at: now });
     }
 
-    /// Requests that are still expected with that prefix: at least one.
+    /// Requests that are still expected with that prefix. The more often it was used, the longer it is likely to be: a few
+    /// uses may be those of one session, while a system prompt stays for days.
     pub(crate) fn followers(&self, now: Instant, prompt: &Beginning, tokens: u32) -> f64 {
-        prompt.prefix(tokens).map_or(0.0, |prefix| 1.0 + Self::FOLLOWERS * self.count(now, prefix))
+        let uses = prompt.prefix(tokens).map_or(0.0, |prefix| self.count(now, prefix));
+        uses * (uses / 2.0).min(Self::FOLLOWERS_MAX)
     }
 
     fn count(&self, now: Instant, prefix: u64) -> f64 {
@@ -52,6 +53,18 @@ impl Default for Popular {
     }
 }
 
+/// Answers that later requests with a prefix need not run beside, if one more endpoint has it than so many `holders`.
+///
+/// Requests with a prefix go to its holders, where each pair of them slows each other down. The number of pairs is inversely
+/// proportional to that of the holders.
+pub(crate) fn spared_by_another(holders: usize) -> f64 {
+    /// Requests with the prefix that are assumed to run at the same time. Chosen in the simulator: with it, a document is
+    /// computed a second time if that takes little longer than waiting for the first.
+    const TOGETHER: f64 = 12.0;
+    let holders = holders.max(1) as f64;
+    TOGETHER.powi(2) * (1.0 / holders - 1.0 / (holders + 1.0))
+}
+
 fn place(prefix: u64) -> usize {
     (prefix % Popular::PLACES as u64) as usize
 }
@@ -64,18 +77,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_has_the_followers_that_would_come_in_two_minutes() {
+    fn a_prefix_has_more_followers_the_more_often_it_was_used_lately() {
         let prompt = |space, last| Beginning::new(space, 64, [1, 2, last].into());
         let mut popular = Popular::default();
         let mut now = Instant::now();
-        assert_eq!(popular.followers(now, &prompt(7, 4), 128), 1.0);
+        assert_eq!(popular.followers(now, &prompt(7, 4), 128), 0.0);
         for last in 0..1_000 {
             now += Duration::from_secs(1);
             popular.add(now, &prompt(7, last), 128);
         }
         let followers = |now, space, tokens| popular.followers(now, &prompt(space, 4), tokens).round();
-        assert_eq!([0, 64, 128, 192, 9999].map(|tokens| followers(now, 7, tokens)), [0.0, 1.0, 123.0, 1.0, 0.0]);
-        assert_eq!(followers(now, 8, 128), 1.0, "that is another tenant's");
-        assert_eq!(followers(now + Duration::from_secs(600), 7, 128), 1.0, "it is no longer in use");
+        assert_eq!([0, 64, 128, 192, 9999].map(|tokens| followers(now, 7, tokens)), [0.0, 0.0, 465.0, 0.0, 0.0]);
+        assert_eq!(followers(now, 8, 128), 0.0, "that is another tenant's");
+        assert_eq!(followers(now + Duration::from_secs(600), 7, 128), 0.0, "it is no longer in use");
     }
 }

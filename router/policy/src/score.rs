@@ -17,8 +17,12 @@ pub(crate) struct Outlook {
     pub(crate) prefix_tokens: u32,
     /// Later requests with that prefix that an endpoint can expect.
     pub(crate) followers: f64,
+    /// Answers that later requests with that prefix need not run beside, if an idle endpoint gets it, too.
+    pub(crate) spared: f64,
     /// Most requests at any endpoint.
     pub(crate) most_in_flight: f64,
+    /// Least [`Crowding::places_taken`] at any endpoint, and at most 1.
+    pub(crate) places_taken: f64,
     /// Share of their time in which the endpoints compute contexts that were evicted soon after their last use.
     pub(crate) wasted: f64,
 }
@@ -39,7 +43,7 @@ pub(crate) struct Standing {
     /// Seconds until a request that is sent there now would have its turn, if there is room for it.
     pub(crate) wait: f64,
     pub(crate) crowding: Crowding,
-    /// Some of its KV memory has never been used, so a new token evicts nothing.
+    /// The prompt fits into KV memory that has never been used, so it evicts nothing.
     pub(crate) is_fresh: bool,
     /// Leading tokens that the prompt has in common with a request there.
     pub(crate) shared_tokens: u32,
@@ -60,6 +64,8 @@ pub(crate) struct Crowding {
     pub(crate) fill: f64,
     /// The part of that which the request adds.
     pub(crate) added: f64,
+    /// Requests there, relative to its places; 0 if these are unknown.
+    pub(crate) places_taken: f64,
     /// Share of what is cached, and not in use, that the requests ahead of it will have evicted by its turn.
     pub(crate) evicts: f64,
     /// Time until there is room for the request, relative to the duration of an answer.
@@ -94,7 +100,14 @@ const EVICTS: f64 = 64.0;
 
 /// The same while the fleet loses contexts, however little runs at the endpoint: the token evicts one that a session
 /// is going to need, and computing that again evicts the next.
-const EVICTS_CONTEXTS: f64 = 128.0;
+const EVICTS_CONTEXTS: f64 = 96.0;
+
+/// The same if nothing shows that what it evicts is needed: enough to prefer memory that has never been used.
+const EVICTS_ANY: f64 = 2.0;
+
+/// The same while all places of the fleet are taken: every answer at the endpoint keeps its place for that much longer,
+/// and all who wait for one anywhere wait longer.
+const KEEPS_PLACES: f64 = 256.0;
 
 /// [`Outlook::wasted`] from which that counts in full.
 const WASTED_MUCH: f64 = 0.125;
@@ -119,7 +132,8 @@ pub(crate) fn score(outlook: &Outlook, standing: &Standing, priors: &Priors) -> 
 }
 
 fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors) -> Terms {
-    let Outlook { tokens, length, haste, prefix_tokens, followers, most_in_flight, wasted } = *outlook;
+    let Outlook { tokens, length, haste, prefix_tokens, followers, spared, most_in_flight, places_taken, wasted } =
+        *outlook;
     let Standing { overlap, rates, step, in_flight, context_tokens, crowding, adapter_seconds, links, .. } = standing;
     // The last token is always computed, even if it is cached.
     let device = overlap.device_tokens.min(tokens.saturating_sub(1));
@@ -156,8 +170,11 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let behind_seconds = BEHIND * haste * room_seconds;
     let first_weight = FIRST_TOKEN + haste;
     let unseen_seconds = crowding.unseen_answers * length * step.seconds(*context_tokens);
-    let losing = if standing.is_fresh { 0.0 } else { (wasted / WASTED_MUCH).min(1.0) };
-    let evicts_seconds = (EVICTS * fullness + EVICTS_CONTEXTS * losing) * computing_seconds;
+    let losing = (wasted / WASTED_MUCH).min(1.0);
+    let evicts_cache = if standing.is_fresh { 0.0 } else { (EVICTS_CONTEXTS * losing).max(EVICTS_ANY) };
+    // Fullness is a guess of what is lost, and counts less where that is known.
+    let takes_room = (EVICTS * fullness * (1.0 - losing)).max(KEEPS_PLACES * places_taken.powi(2));
+    let evicts_seconds = (evicts_cache + takes_room) * computing_seconds;
     // Of the memory that the request adds, this much is for a prefix that is in use elsewhere.
     let added_tokens = tokens.saturating_sub(standing.shared_tokens).max(1);
     let twice = crowding.added * standing.twice_tokens / f64::from(added_tokens);
@@ -171,7 +188,8 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     // Where memory is short, the prefix may be gone before its followers come.
     let followers = followers * (1.0 - crowding.fill).max(0.0).powi(3);
     let prefix_seconds = rates.prefill.seconds_for(priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached)));
-    let shared_seconds = followers / (followers + 1.0) * (first_weight + delayed) * prefix_seconds;
+    let spared_seconds = if *in_flight == 0.0 { spared * length * step.each * f64::from(prefix_tokens) } else { 0.0 };
+    let shared_seconds = followers / (followers + 1.0) * (first_weight + delayed) * prefix_seconds + spared_seconds;
     let copies_seconds = standing.copies * rates.prefill.seconds_for(overlap.copied_tokens());
     let first_seconds = first_weight * (wait_seconds.max(fetch_seconds) + prefill_seconds);
     Terms {
@@ -210,7 +228,7 @@ mod tests {
             context_tokens: 0.0,
             wait,
             crowding: Crowding::default(),
-            is_fresh: false,
+            is_fresh: true,
             shared_tokens: 0,
             twice_tokens: 0.0,
             adapter_seconds: 0.0,
@@ -225,7 +243,9 @@ mod tests {
         haste: 20.0,
         prefix_tokens: 0,
         followers: 0.0,
+        spared: 0.0,
         most_in_flight: 0.0,
+        places_taken: 0.0,
         wasted: 0.0,
     };
 
@@ -310,7 +330,7 @@ mod tests {
             let standing = Standing { is_fresh, ..standing(Overlap::default(), 0.0) };
             score(&Outlook { wasted, ..OUTLOOK }, &standing, &priors()).full_seconds
         };
-        assert_eq!([0.0, 0.0625, 0.5].map(|wasted| full(wasted, false)), [0.0, 64.0 * 4.0, 128.0 * 4.0]);
+        assert_eq!([0.0, 0.0625, 0.5].map(|wasted| full(wasted, false)), [2.0 * 4.0, 48.0 * 4.0, 96.0 * 4.0]);
         assert_eq!(full(0.5, true), 0.0);
     }
 

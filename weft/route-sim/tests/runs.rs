@@ -344,3 +344,38 @@ fn little_is_reserved_for_contexts_that_would_be_evicted_in_any_case() {
     let [_, late, ..] = with_a_reserve(60, &setup, &slow_tools.workload(&setup, 0.45, 300.0, 1));
     assert!(late < 2.0, "{late}");
 }
+
+/// Only the engines that are in use have the short system prompt, and their caches are full.
+#[test]
+fn at_light_load_new_documents_go_to_memory_that_was_never_used() {
+    let setup = Setup { replicas: 8, ..fleet("3 L4") };
+    let mean = mean_beside("sglang", &setup, traffic("documents"), 0.05, 600.0, 20);
+    assert!(mean < 0.92, "{mean}");
+}
+
+/// A busy engine finishes its step first, which takes about as long as computing a short system prompt.
+#[test]
+fn at_light_load_idle_engines_get_the_system_prompt() {
+    let setup = Setup { replicas: 24, ..fleet("3 L4") };
+    for (name, seeds) in [("long answers", 4), ("long system prompt", 2)] {
+        let mean = mean_beside("least-requests", &setup, traffic(name), 0.05, 600.0, seeds);
+        assert!(mean < 1.05, "{name}: {mean}");
+    }
+}
+
+/// While a document is computed, no answer at that engine gets on, and none gives up its place.
+#[test]
+fn documents_are_not_computed_twice_while_all_places_are_taken() {
+    let alone = fleet("16 H100, 2 routers alone");
+    let setup = Setup { replicas: 8, routers: 1, engine: Engine { requests: 16, ..alone.engine }, ..alone };
+    let mean = mean_beside("gie", &setup, Traffic { document: Some((9_000, 8)), ..traffic("documents") }, 1.0, 60.0, 2);
+    assert!(mean < 1.05, "{mean}");
+}
+
+#[test]
+fn an_idle_engine_shares_the_questions_about_a_document_that_is_still_being_computed() {
+    let setup = fleet("64 L4");
+    let workload = traffic("documents").workload(&setup, 0.3, 150.0, 0);
+    let [ours, theirs] = ["weft", "dynamo"].map(|name| run(name, &setup, &workload).waits_s());
+    assert!(ours[0] < 0.9 * theirs[0] && ours[2] < 1.05 * theirs[2], "{ours:?} {theirs:?}");
+}

@@ -13,6 +13,7 @@ use super::overflow::{Taken, expect_overflow};
 use super::seen::Seen;
 use super::{Fleet, Routed};
 use crate::holders::Holders;
+use crate::popular;
 use crate::rate::{Rate, Rates};
 use crate::score::{Crowding, Outlook, Standing, score};
 use crate::step::{Pace, Step};
@@ -159,6 +160,7 @@ impl Fleet {
         let mut least_step = f64::INFINITY;
         let mut prefix_tokens = 0;
         let mut most_in_flight = 0;
+        let mut places_taken: f64 = 1.0;
         for snapshot in snapshots {
             let step = snapshot.duration_of_step();
             let wait = snapshot.prompt_seconds + snapshot.crowding.answers * length * step;
@@ -167,6 +169,7 @@ impl Fleet {
             least_step = least_step.min(step);
             prefix_tokens = prefix_tokens.max(snapshot.shared_tokens);
             most_in_flight = most_in_flight.max(snapshot.in_flight);
+            places_taken = places_taken.min(snapshot.crowding.places_taken);
         }
         let haste = (length * least_step / least_first.max(Self::TIE_SECONDS)).min(Outlook::HASTE_MAX);
         let busy = snapshots.iter().filter(|snapshot| snapshot.in_flight > 0);
@@ -176,6 +179,8 @@ impl Fleet {
         let spread = (holders as f64 / busy).powi(3);
         // Idle endpoints do not count: if all have to compute the prefix, the sooner the better.
         let followers = spread * self.popular.followers(now, &ask.beginning, prefix_tokens) / busy;
+        let idle = 1.0 - busy / snapshots.len() as f64;
+        let spared = popular::spared_by_another(holders) * (1.0 - spread) * idle;
         let wasted = lost::wasted(snapshots, length);
         Outlook {
             tokens: ask.tokens,
@@ -183,7 +188,9 @@ impl Fleet {
             haste,
             prefix_tokens,
             followers,
+            spared,
             most_in_flight: most_in_flight.into(),
+            places_taken,
             wasted,
         }
     }
@@ -252,12 +259,11 @@ impl Fleet {
             };
             snapshot.step = snapshot.pace.own(step);
             if let Some(endpoint) = self.endpoints.get_mut(&snapshot.candidate.endpoint) {
-                endpoint.step = snapshot.step;
-                endpoint.prefill = snapshot.rates.prefill;
+                endpoint.set_speeds(snapshot.step, snapshot.rates.prefill);
                 let memory_tokens = endpoint.memory_tokens(snapshot.candidate, &cache_size);
                 endpoint.room.set_memory(memory_tokens);
                 endpoint.room.set_places(snapshot.candidate.places);
-                snapshot.is_fresh = !endpoint.freed.has_allocated(memory_tokens);
+                snapshot.is_fresh = endpoint.freed.is_unused(ask.tokens, memory_tokens);
                 snapshot.device_tokens =
                     endpoint.cached_tokens(ask, snapshot.candidate, snapshot.shared_tokens, &cache_size);
                 snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, ask.streamed, &seen);
@@ -315,10 +321,15 @@ impl Fleet {
     pub(super) fn pick(&self, considered: &[Considered], near: Option<&EndpointId>, dice: u64) -> Option<usize> {
         let cost = |one: &Considered| one.terms.cost_seconds;
         let in_flight = |one: &Considered| f64::from(one.in_flight);
+        let last = |name: &EndpointId| self.endpoints.get(name).and_then(|endpoint| endpoint.last);
         let all = Shortlist { considered, indices: (0..considered.len()).collect() };
         let best = match self.policy {
-            // Of endpoints with equal costs, the one with the fewest requests in flight.
-            Policy::Weft | Policy::Approximate => all.least(cost, Self::TIE_SECONDS).prefer(near).least(in_flight, 0.0),
+            // Of endpoints with equal costs, the one with the fewest requests in flight. Then the one that got none for
+            // longest: its cache is the oldest, and no session there is about to go on.
+            Policy::Weft | Policy::Approximate => {
+                let last = |one: &Considered| last(&one.endpoint).map_or(-1.0, |ticket| ticket.0 as f64);
+                all.least(cost, Self::TIE_SECONDS).prefer(near).least(in_flight, 0.0).least(last, 0.0)
+            }
             Policy::LeastRequests => all.least(in_flight, 0.0).prefer(near),
             Policy::LeastTokens => all.least(|one| one.terms.wait_seconds + one.avoided_seconds, 0.0).prefer(near),
             Policy::LongestPrefix => {
@@ -326,7 +337,6 @@ impl Fleet {
                 all.least(|one| -held(one), 0.0).prefer(near).least(in_flight, 0.0)
             }
             Policy::RoundRobin => {
-                let last = |name: &EndpointId| self.endpoints.get(name).and_then(|endpoint| endpoint.last);
                 let turn = |index: &usize| (last(&considered[*index].endpoint), &considered[*index].endpoint);
                 return all.indices.into_iter().min_by_key(turn);
             }
@@ -415,9 +425,11 @@ struct Shortlist<'c> {
 impl Shortlist<'_> {
     /// Keeps the endpoints whose `key` is at most `tie` above the lowest.
     fn least(mut self, key: impl Fn(&Considered) -> f64, tie: f64) -> Self {
-        let of = |index: &usize| key(&self.considered[*index]);
-        let least = self.indices.iter().map(of).fold(f64::INFINITY, f64::min);
-        self.indices.retain(|index| of(index) <= least + tie);
+        if self.indices.len() > 1 {
+            let of = |index: &usize| key(&self.considered[*index]);
+            let least = self.indices.iter().map(of).fold(f64::INFINITY, f64::min);
+            self.indices.retain(|index| of(index) <= least + tie);
+        }
         self
     }
 

@@ -19,7 +19,7 @@ use crate::adapters::Adapters;
 use crate::copies::Copies;
 use crate::rate::{Rate, Rates};
 use crate::score::Crowding;
-use crate::step::{Pace, Step};
+use crate::step::{EQUAL, Pace, Step};
 use crate::{Ask, Beginning, Load, Priors, Terms, Ticket};
 
 /// What the router knows about an endpoint.
@@ -109,10 +109,24 @@ impl Endpoint {
         self.running.advance(now, &self.step, Held { requests, tokens });
         self.presume(now);
         self.waiting.beside(others.wait_seconds);
+        // The first tokens of other routers prove what fits, too. A limit that was learnt by mistake would otherwise last:
+        // they keep the endpoint above it, and this router never tries it again.
+        if others.in_flight > 0 && others.waiting == 0 && self.waiting.count() == 0 && self.first_tokens.are_seen() {
+            self.first_tokens.came(now, self.held_by_running());
+        }
         // Until its answers have shown its speed, the predictions are too uncertain.
         if self.waiting.count() > 0 && self.pace.is_known() && !self.running.is_idle() {
             self.find_late(now);
         }
+    }
+
+    /// Takes the speeds that follow from comparing it with the other endpoints.
+    pub(super) fn set_speeds(&mut self, step: Step, prefill: Rate) {
+        self.step = step;
+        if prefill.tokens_per_second() > (1.0 + EQUAL) * self.prefill.tokens_per_second() {
+            self.waiting.predict_anew(self.step_seconds(), &prefill);
+        }
+        self.prefill = prefill;
     }
 
     /// Takes note if the next first token is later than the prompts there explain.
@@ -153,11 +167,16 @@ impl Endpoint {
         self.arrivals.waiting(now, self.step_seconds())
     }
 
-    /// Seconds that are left of a step that was seen to begin.
+    /// Seconds that are left of the step that is under way: half of it, unless it was seen to begin.
     pub(super) fn rest_of_step(&self, now: Instant) -> f64 {
-        let is_busy = self.in_flight > 0 || self.others.in_flight > 0;
-        let Some(stepped) = self.stepped.filter(|_| is_busy) else { return 0.0 };
-        (self.step_seconds() - now.saturating_duration_since(stepped).as_secs_f64()).max(0.0)
+        if self.in_flight == 0 && self.others.in_flight == 0 {
+            return 0.0;
+        }
+        let step = self.step_seconds();
+        // Prompts make it longer, and those of other routers are not known at once.
+        let longest = if self.waiting.count() > 0 || self.others.in_flight > 0 { 2.0 * step } else { step };
+        let since = self.stepped.map(|stepped| now.saturating_duration_since(stepped).as_secs_f64());
+        since.filter(|since| *since < longest).map_or(step / 2.0, |since| (step - since).max(0.0))
     }
 
     /// All requests there, including those of other routers.
@@ -288,7 +307,6 @@ impl Endpoint {
             self.freed.add(&prompt, tokens, self.held().tokens - self.running.generated());
         }
         self.arrivals.limit(self.in_flight);
-        self.waiting.answer_ended(self.in_flight > 0);
         self.presume(now);
     }
 

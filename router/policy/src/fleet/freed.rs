@@ -49,9 +49,10 @@ impl Freed {
         self.allocated += tokens;
     }
 
-    /// Whether memory was allocated for so many tokens in all.
-    pub(super) fn has_allocated(&self, tokens: u64) -> bool {
-        self.allocated >= tokens as f64
+    /// Whether so many `tokens` fit into the part of a memory that was never used. If its size is 0 for unknown: whether
+    /// none of it was.
+    pub(super) fn is_unused(&self, tokens: u32, memory_tokens: u64) -> bool {
+        self.allocated == 0.0 || self.allocated + f64::from(tokens) < memory_tokens as f64
     }
 
     /// These `tokens` of a prompt are freed, while so many others are `in_use`.

@@ -93,7 +93,8 @@ impl Room {
         } else {
             Scarce::Nothing
         };
-        Crowding { fill, added, evicts, answers, unseen_answers: 0.0, may_block, scarce }
+        let places_taken = held.requests / limits.requests;
+        Crowding { fill, places_taken, added, evicts, answers, unseen_answers: 0.0, may_block, scarce }
     }
 
     /// See [`Crowding::evicts`]. The cache is the memory that `running_tokens` leave, and `waiting_tokens` are taken from it.

@@ -48,6 +48,11 @@ impl FirstTokens {
         self.conclude();
     }
 
+    /// Whether any has come. Those of answers that are not streamed are only presumed.
+    pub(super) fn are_seen(&self) -> bool {
+        self.proved.is_some()
+    }
+
     /// A first token is late while so much runs. `wanted`: that, and its request.
     pub(super) fn missed(&mut self, now: Instant, running: Held, wanted: Held) {
         if self.proved.is_none_or(|at| now.saturating_duration_since(at) > Self::FORGOTTEN) {

@@ -49,7 +49,8 @@ impl Endpoint {
             }
             self.resume_first();
         }
-        while let Some(next) = self.waiting.next_unseen(now) {
+        // Nothing shows that an endpoint which has never answered begins anything.
+        while let Some(next) = self.waiting.next_unseen(now).filter(|_| self.stepped.is_some()) {
             if !self.has_room_for(self.scale.of(next.own_tokens.into())) {
                 return;
             }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::prefixes::Prefixes;
+use crate::rate::Rate;
 use crate::{Beginning, Ticket};
 
 /// Prompts in routing order, which is also the order of tickets. Each decision iterates over all of them.
@@ -15,9 +16,6 @@ pub(super) struct WaitingPrompts {
     busy_since: Instant,
     /// Predicted prefill time of those non-streamed answers, in seconds.
     unseen_seconds: f64,
-    /// Whether an answer has ended since the endpoint was last idle. Until then, nothing shows that any answer has
-    /// begun.
-    has_answered: bool,
     /// Most seconds that the prompts of other routers were to take there, since none of these waited.
     others_seconds: f64,
 }
@@ -59,13 +57,7 @@ impl WaitingPrompts {
     const STEP_TOKENS: u32 = 8192;
 
     pub(super) fn new(now: Instant) -> Self {
-        Self {
-            prompts: VecDeque::new(),
-            busy_since: now,
-            unseen_seconds: 0.0,
-            has_answered: false,
-            others_seconds: 0.0,
-        }
+        Self { prompts: VecDeque::new(), busy_since: now, unseen_seconds: 0.0, others_seconds: 0.0 }
     }
 
     /// Adds a prompt. Returns whether its prefill can begin at once.
@@ -96,6 +88,15 @@ impl WaitingPrompts {
             if let Some(at) = self.find(ticket) {
                 self.prompts[at].own_tokens = tokens;
             }
+        }
+    }
+
+    /// Predicts those whose answers are not streamed anew, since the endpoint is faster than it seemed. No first token
+    /// would end their queue, which would seem to last for as long as was predicted at first.
+    pub(super) fn predict_anew(&mut self, step_seconds: f64, prefill: &Rate) {
+        for prompt in self.prompts.iter_mut().filter(|prompt| !prompt.streamed) {
+            prompt.computing_seconds = prefill.seconds_for(prompt.work);
+            prompt.prefill_seconds = step_seconds + prompt.computing_seconds;
         }
     }
 
@@ -180,7 +181,7 @@ impl WaitingPrompts {
     /// The next prompt, if its answer is not streamed, and should have begun by now if there is room for it. Those behind a
     /// streamed answer cannot begin before its first token is seen.
     pub(super) fn next_unseen(&self, now: Instant) -> Option<&Prompt> {
-        let next = self.prompts.front().filter(|next| self.has_answered && !next.streamed)?;
+        let next = self.prompts.front().filter(|next| !next.streamed)?;
         let turn = next.loaded.max(self.busy_since + Duration::from_secs_f64(self.unseen_seconds));
         (turn + Duration::from_secs_f64(next.prefill_seconds) <= now).then_some(next)
     }
@@ -203,11 +204,6 @@ impl WaitingPrompts {
         }
         self.move_up(now);
         left
-    }
-
-    /// An answer has ended. `busy`: the endpoint has further ones.
-    pub(super) fn answer_ended(&mut self, busy: bool) {
-        self.has_answered = busy;
     }
 
     fn find(&self, ticket: Ticket) -> Option<usize> {

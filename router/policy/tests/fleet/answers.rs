@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_policy::{Ask, Beginning, Candidate, Fleet, Policy, Priors};
+use weft_policy::{Ask, Beginning, Candidate, Fleet, Load, Policy, Priors};
 
 use crate::candidate;
 
@@ -111,17 +111,17 @@ fn an_endpoint_whose_answers_are_slower_gets_fewer() {
 
 #[test]
 fn a_request_waits_for_the_rest_of_a_step_unless_the_endpoint_is_idle() {
-    let wait_ms = |goes_on: bool| {
+    let wait_ms = |(goes_on, after_seconds): (bool, f64)| {
         let mut world = World::new(1);
         let (_, ticket) = world.send(Some(0.1));
         if !goes_on {
             world.fleet.ended(world.now, ticket);
         }
-        world.pass(0.02);
+        world.pass(after_seconds);
         let decision = world.fleet.decide(world.now, &crate::ask(100), &world.endpoints, 0).unwrap();
         (decision.terms().wait_seconds * 1e3).floor()
     };
-    assert_eq!([true, false].map(wait_ms), [30.0, 0.0]);
+    assert_eq!([(true, 0.02), (true, 1.0), (false, 0.02)].map(wait_ms), [30.0, 25.0, 0.0]);
 }
 
 /// The first endpoint has eight places, as with `--max-num-seqs 8`.
@@ -143,4 +143,42 @@ fn an_endpoint_where_a_request_waits_without_reason_is_full() {
     };
     assert!(is_avoided(true));
     assert!(!is_avoided(false));
+}
+
+/// They are idle, and all have the system prompt.
+#[test]
+fn equal_endpoints_take_turns() {
+    let mut world = World::new(7);
+    for endpoint in &mut world.endpoints {
+        endpoint.device_tokens = world.system_tokens;
+    }
+    let picked = [(); 14].map(|()| {
+        let (picked, ticket) = world.send(None);
+        world.fleet.ended(world.now, ticket);
+        picked
+    });
+    assert!(picked[..7] == picked[7..] && (0..7).all(|one| picked.contains(&one)), "{picked:?}");
+}
+
+/// A request was late for some other reason, and since then the endpoint only gets those of another router.
+#[test]
+fn a_limit_is_disproved_by_what_other_routers_run_there() {
+    let mut world = World::new(1);
+    let (_, ticket) = world.send(Some(0.1));
+    world.pass(0.75);
+    world.fleet.generated(world.now, ticket, 16);
+    world.counts(7);
+    let (_, late) = world.send(None);
+    world.pass(5.0);
+    world.fleet.loads(world.now);
+    world.fleet.ended(world.now, late);
+    let room_seconds = |world: &mut World| {
+        let decision = world.fleet.decide(world.now, &crate::ask(100), &world.endpoints, 0).unwrap();
+        world.fleet.ended(world.now, decision.ticket);
+        decision.terms().room_seconds
+    };
+    assert!(room_seconds(&mut world) > 0.0);
+    let others = Load { in_flight: 8, held_tokens: 800, ..Load::default() };
+    world.fleet.update_remote_load(world.now, 1, vec![(world.endpoints[0].endpoint.clone(), others)]);
+    assert_eq!(room_seconds(&mut world), 0.0);
 }

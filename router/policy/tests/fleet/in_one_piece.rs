@@ -57,6 +57,32 @@ fn no_answer_is_assumed_to_have_begun_before_one_has_ended() {
 }
 
 #[test]
+fn answers_begin_as_predicted_at_an_endpoint_that_was_idle_in_between() {
+    let mut world = World::new();
+    let answered = world.send(false).0;
+    world.fleet.ended(world.now, answered);
+    for _ in 0..3 {
+        world.send(false);
+    }
+    world.pass(3.5);
+    assert_eq!(world.wait(), 0.0);
+}
+
+/// Until an answer has shown its speed, an endpoint counts as slow.
+#[test]
+fn a_queue_is_predicted_anew_once_the_endpoint_has_turned_out_to_be_faster() {
+    let mut world = World { fleet: Fleet::new(Policy::Weft, Priors::default()), ..World::new() };
+    let first = [(); 20].map(|()| world.send(false).0)[0];
+    assert!(world.wait() > 10.0);
+    world.pass(1.0);
+    world.fleet.generated_all(world.now, first, 200);
+    world.fleet.ended(world.now, first);
+    world.send(false);
+    let wait = world.wait();
+    assert!(wait < 1.0, "steps take a few milliseconds: {wait}");
+}
+
+#[test]
 fn no_answer_is_assumed_to_have_begun_before_a_streamed_one_ahead() {
     let mut world = World::new();
     let answered = world.send(false).0;
