@@ -27,6 +27,7 @@ mod index;
 mod links;
 mod lru;
 mod node;
+mod random;
 mod replica;
 mod rules;
 mod run;
@@ -37,6 +38,7 @@ mod workload;
 mod world;
 
 pub use fleets::fleets;
+pub use random::RandomFleet;
 pub use rules::{NAMES, rule};
 pub use run::{Run, Tokens};
 pub use setup::{Disk, Engine, Host, Part, Setup};

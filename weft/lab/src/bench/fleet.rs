@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::json;
-use weft_route_sim::{NAMES, Setup, Traffic, fleets};
+use weft_route_sim::{NAMES, RandomFleet, Setup, Traffic, fleets};
 
 use self::waits::{NEAR, Waits};
 use super::outcome::Bar;
@@ -57,6 +57,10 @@ pub(crate) struct FleetArgs {
     /// single cell.
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
+    /// Instead of the grid, so many random fleets, each with its own traffic and a load between 3 and 100 %. They are
+    /// numbered, and always the same: `--only '#12 '` picks one.
+    #[arg(long, value_name = "FLEETS", conflicts_with = "plot", value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    random: Option<u64>,
     /// Run the cells with real processes instead, in front of simulated engines: some minutes each. weft's policy is
     /// compared with `round-robin` and `least-requests`. An answer that is not streamed has its first token with the last.
     #[arg(long, requires = "only")]
@@ -88,9 +92,9 @@ pub(crate) struct FleetArgs {
 }
 
 /// One kind of traffic on one fleet.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Cell {
-    fleet: &'static str,
+    fleet: String,
     setup: Setup,
     traffic: Traffic,
     load: f64,
@@ -105,7 +109,7 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
         ensure!(NAMES.contains(&name.as_str()), "there is no policy '{name}': expected some of {}", NAMES.join(", "));
     }
     let seconds = args.seconds.unwrap_or(if args.processes { 60 } else { 600 });
-    let mut cells = cells(args.common.quick, &args.only, seconds.into());
+    let mut cells = cells(args.random, args.common.quick, &args.only, seconds.into());
     ensure!(
         !cells.is_empty(),
         "no cell to run is named '{}': expected a part of a name such as {}",
@@ -117,26 +121,50 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
     }
     let FleetArgs { common, processes, jobs, peers, policy, seeds, .. } = args;
     let seeds = if common.quick { 1 } else { seeds };
-    let waits = if processes {
+    let results = if processes {
         scratch::with(None, processes::compare(&cells, seeds, jobs.into(), peers.as_deref())).await?
     } else {
         let cells = cells.clone();
-        on_a_thread(move || simulate(&cells, &policy, seeds)).await?
+        on_a_thread(move || Ok(simulate(&cells, &policy, seeds))).await?
     };
+    report(cells.into_iter().zip(results), &common, processes)
+}
+
+/// Reports the cells that have a result, and then fails if any has none.
+fn report(
+    results: impl Iterator<Item = (Cell, anyhow::Result<Waits>)>,
+    common: &CommonArgs,
+    processes: bool,
+) -> anyhow::Result<()> {
+    let mut failures = Vec::new();
+    let done = results.filter_map(|(cell, result)| {
+        let waits = result.inspect_err(|error| failures.push(format!("{}: {error:#}", cell.name()))).ok()?;
+        Some((cell, waits))
+    });
+    let (cells, waits): (Vec<_>, Vec<_>) = done.unzip();
+    ensure!(!cells.is_empty(), "{}", failures.join("\n"));
     if !common.json {
         println!("{}", table(&cells, &waits));
     }
     let outcome = Outcome::new("fleet", measured(&cells, &waits, processes));
-    finish_with(outcome, &common, |_, path| picture::draw(&cells, &waits, path))
+    let finished = finish_with(outcome, common, |_, path| picture::draw(&cells, &waits, path));
+    ensure!(failures.is_empty(), "these cells are missing from the results:\n{}", failures.join("\n"));
+    finished
 }
 
-/// With `is_quick`, only the middle one of the loads.
-fn cells(is_quick: bool, only: &[String], span_max_s: f64) -> Vec<Cell> {
-    let loads = if is_quick { &LOADS[1..2] } else { &LOADS[..] };
+/// So many `random` cells, or those of the grid: with `is_quick`, only at the middle one of the loads.
+fn cells(random: Option<u64>, is_quick: bool, only: &[String], span_max_s: f64) -> Vec<Cell> {
+    let cell = |fleet, setup, traffic, load| Cell { fleet, setup, traffic, load, span_max_s, is_quick };
     let mut cells = Vec::new();
-    for (fleet, setup) in fleets() {
-        for traffic in Traffic::ALL {
-            cells.extend(loads.iter().map(|load| Cell { fleet, setup, traffic, load: *load, span_max_s, is_quick }));
+    if let Some(count) = random {
+        let fleets = (0..count).map(RandomFleet::numbered);
+        cells.extend(fleets.map(|fleet| cell(fleet.name, fleet.setup, fleet.traffic, fleet.load)));
+    } else {
+        let loads = if is_quick { &LOADS[1..2] } else { &LOADS[..] };
+        for (fleet, setup) in fleets() {
+            for traffic in Traffic::ALL {
+                cells.extend(loads.iter().map(|load| cell(fleet.to_owned(), setup, traffic, *load)));
+            }
         }
     }
     cells.retain(|cell| only.is_empty() || only.iter().any(|part| cell.name().contains(part)));
@@ -144,26 +172,26 @@ fn cells(is_quick: bool, only: &[String], span_max_s: f64) -> Vec<Cell> {
 }
 
 /// Simulates the cells on all cores, and returns their results in order.
-fn simulate(cells: &[Cell], others: &[String], seeds: u64) -> anyhow::Result<Vec<Waits>> {
+fn simulate(cells: &[Cell], others: &[String], seeds: u64) -> Vec<anyhow::Result<Waits>> {
     let bar = progress_bar(cells.len() as u64, "simulating");
     let next = AtomicUsize::new(0);
     let done = Mutex::new(BTreeMap::new());
-    let work = || -> anyhow::Result<()> {
+    let work = || {
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
-            let Some(cell) = cells.get(number) else { return Ok(()) };
-            let waits = cell.waits(others, seeds)?;
+            let Some(cell) = cells.get(number) else { return };
+            let waits = cell.waits(others, seeds);
             done.lock().expect("no thread panics while it has it").insert(number, waits);
             bar.inc(1);
         }
     };
     thread::scope(|scope| {
-        let threads = thread::available_parallelism().map_or(1, usize::from);
-        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().expect("a simulation does not panic"))
-    })?;
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
+    });
     bar.finish_and_clear();
-    Ok(done.into_inner().expect("no thread panicked").into_values().collect())
+    done.into_inner().expect("no thread panicked").into_values().collect()
 }
 
 impl Cell {
@@ -206,7 +234,7 @@ fn table(cells: &[Cell], waits: &[Waits]) -> Table {
     let heads = ["fleet", "traffic", "load", "ttft", "p95", "answer", "p95", "to the best other:", "", "", "", "runs"];
     let mut table = Table::new(&heads);
     for (cell, waits) in cells.iter().zip(waits) {
-        let names = [cell.fleet.to_owned(), cell.traffic.name.to_owned(), format!("{:.0} %", 100.0 * cell.load)];
+        let names = [cell.fleet.clone(), cell.traffic.name.to_owned(), format!("{:.0} %", 100.0 * cell.load)];
         let seconds = waits.ours_s.map(|seconds| format!("{seconds:.2} s"));
         let ratios = waits.ratios().into_iter().enumerate().map(|(figure, ratio)| match waits.errors {
             Some(errors) => format!("{ratio:.2} ± {:.2}", errors[figure]),
@@ -270,7 +298,7 @@ mod tests {
             ("16 H100, 2 routers alone", "one system prompt"),
             ("3 L4, speeds 0.5 1 1.5", "three applications"),
         ] {
-            let cells = cells(true, &[format!("{fleet}: {traffic}")], 60.0);
+            let cells = cells(None, true, &[format!("{fleet}: {traffic}")], 60.0);
             let [.., answer, _] = cells[0].waits(&others, 1).unwrap().ratios();
             assert!(answer < 1.05, "{traffic} on {fleet}: {answer}");
         }

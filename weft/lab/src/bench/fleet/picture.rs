@@ -20,14 +20,14 @@ fn draw_cells(cells: &[Cell], waits: &[Waits], canvas: &Canvas<'_>) -> Drawn {
         FIGURES.join(", ")
     );
     let canvas = heading(canvas, "Waiting times under weft's policy", &means)?;
-    let names = |of: fn(&Cell) -> &'static str| {
+    let names = |of: fn(&Cell) -> &str| {
         let mut names: Vec<_> = cells.iter().map(of).collect();
         names.dedup();
         names.sort_unstable();
         names.dedup();
         names
     };
-    let fleets = names(|cell| cell.fleet);
+    let fleets = names(|cell| &cell.fleet);
     let kinds = names(|cell| cell.traffic.name);
     let (width, height) = canvas.dim_in_pixel();
     let left = 150.0;
@@ -50,13 +50,12 @@ fn draw_cells(cells: &[Cell], waits: &[Waits], canvas: &Canvas<'_>) -> Drawn {
         canvas.draw(&Text::new((*name).to_owned(), at(12.0, y), text.clone()))?;
     }
     for (cell, waits) in cells.iter().zip(waits) {
-        let place = |names: &[&str], name| names.iter().position(|known| *known == name).unwrap_or(0) as f64;
-        let loads: Vec<_> =
-            cells.iter().filter(|one| (one.fleet, one.traffic.name) == (cell.fleet, cell.traffic.name)).collect();
+        let place = |names: &[&str], name: &str| names.iter().position(|known| *known == name).unwrap_or(0) as f64;
+        let loads: Vec<_> = cells.iter().filter(|one| one.fleet == cell.fleet && one.traffic == cell.traffic).collect();
         let load = loads.iter().position(|one| one.load == cell.load).unwrap_or(0) as f64;
         let wide = (column - 6.0) / FIGURES.len() as f64;
         let high = (row - 6.0) / loads.len() as f64;
-        let x = left + column * place(&fleets, cell.fleet);
+        let x = left + column * place(&fleets, &cell.fleet);
         let y = top + row * place(&kinds, cell.traffic.name) + high * load;
         for (figure, ratio) in waits.ratios().into_iter().enumerate() {
             // Twice or half as long is the darkest.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use indicatif::ProgressBar;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::try_join;
@@ -27,13 +27,14 @@ const PEERS: [Peer; 2] = [Peer::SGLANG, Peer::VLLM];
 /// Longest time for an answer: long ones take minutes on overloaded engines.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3600);
 
-/// Runs each cell so many times, with up to `jobs` runs at once. `peers`: folder with other routers.
+/// Runs each cell so many times, with up to `jobs` runs at once. A cell that fails does not end the others.
+/// `peers`: folder with other routers.
 pub(super) async fn compare(
     cells: &[Cell],
     seeds: u64,
     jobs: usize,
     peers: Option<&Path>,
-) -> anyhow::Result<Vec<Waits>> {
+) -> anyhow::Result<Vec<anyhow::Result<Waits>>> {
     ensure_installed(peers.into_iter().flat_map(|folder| PEERS.map(|peer| peer.program(folder))))?;
     let turns =
         Turns { running: Semaphore::new(jobs), starting: Mutex::new(()), progress: progress_bar(0, "replaying") };
@@ -42,9 +43,9 @@ pub(super) async fn compare(
         let runs = try_join_all((0..seeds).map(|seed| run(cell, &contenders, seed, &turns))).await?;
         Ok(Waits::mean(contenders[1..].iter().map(Contender::name), &runs))
     });
-    let waits = try_join_all(waits).await;
+    let waits = join_all(waits).await;
     turns.progress.finish_and_clear();
-    waits
+    Ok(waits)
 }
 
 /// What all runs share.
@@ -71,7 +72,7 @@ fn contenders<'p>(cell: &Cell, peers: Option<&'p Path>) -> Vec<Contender<'p>> {
 async fn run(cell: &Cell, contenders: &[Contender<'_>], seed: u64, turns: &Turns) -> anyhow::Result<Run> {
     let _running = turns.running.acquire().await?;
     let starting = turns.starting.lock().await;
-    let copy = *cell;
+    let copy = cell.clone();
     let workload = Arc::new(on_a_thread(move || workload(&copy, seed)).await?);
     let mut fleets = Vec::new();
     for contender in contenders {
@@ -94,13 +95,7 @@ async fn run(cell: &Cell, contenders: &[Contender<'_>], seed: u64, turns: &Turns
     let reports = try_join_all(replays).await?;
     let mut figures = Vec::new();
     for (contender, report) in contenders.iter().zip(reports) {
-        let name = cell.name();
-        ensure!(
-            report.failures.is_empty(),
-            "{name}: requests failed under {}: {:?}",
-            contender.name(),
-            report.failures
-        );
+        ensure!(report.failures.is_empty(), "requests failed under {}: {:?}", contender.name(), report.failures);
         figures.push([report.ttft_s.mean, report.ttft_s.p95, report.e2e_s.mean, report.e2e_s.p95]);
     }
     Ok(figures)
