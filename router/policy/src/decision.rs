@@ -114,7 +114,8 @@ pub struct Terms {
     pub others_seconds: f64,
     /// Cost of the request's waiting for room, and of what it evicts.
     pub full_seconds: f64,
-    /// Part of the cost that later requests with the same prefix bear: they need not compute it there.
+    /// Part of the cost that later requests with the same prefix bear: they need not compute it there, and fewer of them
+    /// run side by side.
     pub shared_seconds: f64,
     /// Total cost: as defined in the crate's documentation, with [`Considered::avoided_seconds`].
     pub cost_seconds: f64,

@@ -46,7 +46,7 @@
 //!   less what later requests have displaced.
 //! - `full`: a wait for room lasts a part of an answer, and those behind it wait, too. And a prompt that is computed where
 //!   memory is short evicts what sessions there will need again. *Fill* is the tokens of all requests at k, those of a
-//!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, the term is
+//!   common prefix once, divided by those that fit into its KV memory. If k does not say how many that are, fill is
 //!   0 until an endpoint was full, or has evicted a prompt. Once k is full, each new token evicts one, however many wait: if
 //!   fill counted beyond 1, sessions would move between overloaded endpoints. *Losing* is 1 if the endpoints spend an eighth
 //!   of their time on contexts that were evicted soon after their last use, and less in proportion. Then a session that

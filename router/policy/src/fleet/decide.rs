@@ -325,7 +325,7 @@ impl Fleet {
         let all = Shortlist { considered, indices: (0..considered.len()).collect() };
         let best = match self.policy {
             // Of endpoints with equal costs, the one with the fewest requests in flight. Then the one that got none for
-            // longest: its cache is the oldest, and no session there is about to go on.
+            // longest: its cache is the oldest, and a session there is least likely to go on.
             Policy::Weft | Policy::Approximate => {
                 let last = |one: &Considered| last(&one.endpoint).map_or(-1.0, |ticket| ticket.0 as f64);
                 all.least(cost, Self::TIE_SECONDS).prefer(near).least(in_flight, 0.0).least(last, 0.0)
