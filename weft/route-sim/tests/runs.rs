@@ -279,8 +279,7 @@ fn agents_do_not_wait_behind_a_longer_queue_for_a_context_that_it_evicts() {
 /// One router may find the engines full before the others do.
 #[test]
 fn a_router_does_not_hold_its_requests_while_others_fill_the_engines() {
-    let setup = fleet("8 H100, 3 routers");
-    let late = late_beside("dynamo", &setup, &traffic("growing chats").workload(&setup, 1.1, 60.0, 0));
+    let late = mostly_late_beside("dynamo", &fleet("8 H100, 3 routers"), traffic("growing chats"), 1.1, 60.0, 4);
     assert!(late < 1.05, "{late}");
 }
 
