@@ -45,6 +45,8 @@ pub(crate) struct Standing {
     pub(crate) crowding: Crowding,
     /// The prompt fits into KV memory that has never been used, so it evicts nothing.
     pub(crate) is_fresh: bool,
+    /// The last request of the same session went there.
+    pub(crate) is_near: bool,
     /// Leading tokens that the prompt has in common with a request there.
     pub(crate) shared_tokens: u32,
     /// Tokens of a prefix that would take memory there, although it is in use elsewhere.
@@ -102,7 +104,8 @@ const EVICTS: f64 = 64.0;
 /// is going to need, and computing that again evicts the next.
 const EVICTS_CONTEXTS: f64 = 96.0;
 
-/// The same if nothing shows that what it evicts is needed: enough to prefer memory that has never been used.
+/// The same if nothing shows that what it evicts is needed: enough to prefer memory that has never been used. A session
+/// does not move for that: its endpoint may have more of it cached than the router knows.
 const EVICTS_ANY: f64 = 2.0;
 
 /// The same while all places of the fleet are taken: every answer at the endpoint keeps its place for that much longer,
@@ -171,7 +174,8 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let first_weight = FIRST_TOKEN + haste;
     let unseen_seconds = crowding.unseen_answers * length * step.seconds(*context_tokens);
     let losing = (wasted / WASTED_MUCH).min(1.0);
-    let evicts_cache = if standing.is_fresh { 0.0 } else { (EVICTS_CONTEXTS * losing).max(EVICTS_ANY) };
+    let evicts_any = if standing.is_near { 0.0 } else { EVICTS_ANY };
+    let evicts_cache = if standing.is_fresh { 0.0 } else { (EVICTS_CONTEXTS * losing).max(evicts_any) };
     // Fullness is a guess of what is lost, and counts less where that is known.
     let takes_room = (EVICTS * fullness * (1.0 - losing)).max(KEEPS_PLACES * places_taken.powi(2));
     let evicts_seconds = (evicts_cache + takes_room) * computing_seconds;
@@ -229,6 +233,7 @@ mod tests {
             wait,
             crowding: Crowding::default(),
             is_fresh: true,
+            is_near: false,
             shared_tokens: 0,
             twice_tokens: 0.0,
             adapter_seconds: 0.0,

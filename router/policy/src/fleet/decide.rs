@@ -114,7 +114,7 @@ impl Fleet {
         near: Option<&EndpointId>,
         dice: u64,
     ) -> Option<Decision> {
-        let weighed = self.weigh(now, ask, answering(candidates));
+        let weighed = self.weigh(now, ask, answering(candidates), near);
         let picked = self.pick(&weighed.considered, near, dice)?;
         self.count_lost(now, ask, &weighed, picked);
         let Weighed { snapshots, considered, outlook } = weighed;
@@ -128,6 +128,7 @@ impl Fleet {
         now: Instant,
         ask: &Ask,
         candidates: impl Iterator<Item = &'c Candidate<'a>>,
+        near: Option<&EndpointId>,
     ) -> Weighed<'c, 'a> {
         let length = self.lengths.expected(ask.beginning.space());
         // There may be thousands: a list that grows would be copied again and again.
@@ -149,7 +150,7 @@ impl Fleet {
                 holders.len() - 1
             });
             let waiting = snapshot.burst.max(waiting_per_second * snapshot.prompt_seconds);
-            self.consider(now, &outlook, snapshot, &holders[place], waiting)
+            self.consider(now, &outlook, snapshot, &holders[place], waiting, near)
         };
         let considered = snapshots.iter().map(consider).collect();
         Weighed { snapshots, considered, outlook }
@@ -284,6 +285,7 @@ impl Fleet {
         snapshot: &Snapshot<'_, '_>,
         holders: &Holders<'_>,
         waiting: f64,
+        near: Option<&EndpointId>,
     ) -> Considered {
         let Snapshot { candidate, rates, coming_tokens, device_tokens, crowding, .. } = snapshot;
         let (overlap, peer) = holders.overlap(candidate.node.as_ref(), *device_tokens.max(coming_tokens));
@@ -303,6 +305,7 @@ impl Fleet {
             wait: snapshot.prompt_seconds + snapshot.step_seconds,
             crowding: *crowding,
             is_fresh: snapshot.is_fresh,
+            is_near: near == Some(&candidate.endpoint),
             shared_tokens: snapshot.shared_tokens,
             twice_tokens: snapshot.twice_tokens,
             adapter_seconds: snapshot.adapter_seconds,

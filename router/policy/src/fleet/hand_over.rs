@@ -32,7 +32,7 @@ impl Fleet {
         let usable = |prefills: bool| {
             candidates.iter().zip(kinds).filter(move |(one, _)| one.usable && one.prefills == prefills)
         };
-        let mut answering = self.weigh(now, ask, usable(false).map(|(one, _)| one));
+        let mut answering = self.weigh(now, ask, usable(false).map(|(one, _)| one), near);
         let at = self.pick(&answering.considered, near, dice)?;
         let (_, Some(kind)) = usable(false).nth(at)? else { return None };
         let answers = answering.considered.swap_remove(at);
@@ -42,7 +42,7 @@ impl Fleet {
             return None;
         }
         let computing = usable(true).filter(|(_, other)| **other == Some(*kind)).map(|(one, _)| one);
-        let Weighed { snapshots, considered, .. } = self.weigh(now, ask, computing);
+        let Weighed { snapshots, considered, .. } = self.weigh(now, ask, computing, None);
         let picked = self.pick(&considered, None, dice)?;
         let is_near = snapshots[picked].candidate.node == snapshot.candidate.node;
         // Blocks are fetched while the prompt is still being computed.

@@ -37,7 +37,7 @@ impl Fleet {
         if !self.may_hold(now) {
             return None;
         }
-        let weighed = self.weigh(now, ask, answering(candidates));
+        let weighed = self.weigh(now, ask, answering(candidates), None);
         let Weighed { snapshots, considered, .. } = &weighed;
         if snapshots.len() < 2 {
             return None;

@@ -166,6 +166,20 @@ fn a_session_stays_where_it_was_among_equals_and_only_there() {
 }
 
 #[test]
+fn a_session_does_not_move_to_memory_that_was_never_used() {
+    let mut fleet = Fleet::new(Policy::Weft, PRIORS);
+    let now = Instant::now();
+    let mut sent = |near: Option<&_>| {
+        let decision = fleet.decide_near(now, &ask(100), &cold(), near, 0).unwrap();
+        fleet.ended(now, decision.ticket);
+        decision.endpoint().clone()
+    };
+    let first = sent(None);
+    assert_eq!(sent(Some(&first)), first);
+    assert_ne!(sent(None), first);
+}
+
+#[test]
 fn round_robin_goes_round_and_skips_what_is_down() {
     let mut world = World::new(Policy::RoundRobin);
     let mut candidates = cold();
