@@ -18,7 +18,7 @@
 //! full(k)    = 2 · haste · room(k) + displaces(k) · time to compute the new tokens
 //!              + (8 + 3 · haste) · expected wait for a place or for memory, while k may have a limit that is unknown
 //!              + 2 · 8 · (8 + haste) · min(1, fill(k) without the request)⁴ · twice(k) · answer(k)
-//! displaces(k) = max(64 · min(1, fill(k))⁴ · (1 - losing), 256 · share of the places that is taken everywhere²)
+//! displaces(k) = max(64 · min(1, fill(k))⁴, 256 · share of the places that is taken everywhere²)
 //!              + max(2 if the session was not at k, 96 · losing), unless the prompt fits into never used memory of k
 //! shared(k)  = followers / (followers + 1) of what computing a common prefix adds to first(k) and others(k)
 //!              + spared · length · time to read a token · that prefix, if k is idle

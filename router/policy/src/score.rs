@@ -176,8 +176,7 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let losing = (wasted / WASTED_MUCH).min(1.0);
     let evicts_any = if standing.is_near { 0.0 } else { EVICTS_ANY };
     let evicts_cache = if standing.is_fresh { 0.0 } else { (EVICTS_CONTEXTS * losing).max(evicts_any) };
-    // Fullness is a guess of what is lost, and counts less where that is known.
-    let takes_room = (EVICTS * fullness * (1.0 - losing)).max(KEEPS_PLACES * places_taken.powi(2));
+    let takes_room = (EVICTS * fullness).max(KEEPS_PLACES * places_taken.powi(2));
     let evicts_seconds = (evicts_cache + takes_room) * computing_seconds;
     // Of the memory that the request adds, this much is for a prefix that is in use elsewhere.
     let added_tokens = tokens.saturating_sub(standing.shared_tokens).max(1);

@@ -210,7 +210,10 @@ fn p90(run: &Run) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+    use crate::bench::route::workloads;
 
     /// The bounds leave a margin of at least a tenth.
     #[test]
@@ -228,5 +231,15 @@ mod tests {
                 assert!(ratio <= most, "{name}: the mean is {ratio:.2} of {other}'s, expected at most {most}");
             }
         }
+    }
+
+    /// The gates leave out overload. Runs differ much there, so it takes many.
+    #[test]
+    fn sessions_that_overload_engines_without_nodes_wait_no_longer_than_under_llmd() {
+        let setup = Setup::default();
+        let workload = workloads::load(Path::new("builtin"), 512, 1.0, setup.engine.request_tokens_max(512)).unwrap();
+        let cell = Cell { setup, workload, seeds: 24 };
+        let ratio = cell.mean_s("weft").unwrap() / cell.mean_s("llmd").unwrap();
+        assert!(ratio <= 1.0, "the mean is {ratio:.2} of llmd's");
     }
 }
