@@ -77,6 +77,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_further_holder_of_a_prefix_spares_fewer_answers() {
+        assert_eq!([0, 1, 2, 3].map(|holders| spared_by_another(holders).round()), [72.0, 72.0, 24.0, 12.0]);
+    }
+
+    #[test]
     fn a_prefix_has_more_followers_the_more_often_it_was_used_lately() {
         let prompt = |space, last| Beginning::new(space, 64, [1, 2, last].into());
         let mut popular = Popular::default();

@@ -373,6 +373,14 @@ mod tests {
     }
 
     #[test]
+    fn a_wait_that_may_come_counts_like_one_that_is_sure() {
+        let idle = Standing { step: Step { empty: 0.05, each: 0.0 }, ..standing(Overlap::default(), 0.0) };
+        let cost = |crowding| terms(&Standing { crowding, ..idle }).cost_seconds.round();
+        let roomy = Crowding::default();
+        assert_eq!(cost(Crowding { unseen_answers: 0.5, ..roomy }), cost(Crowding { answers: 0.5, ..roomy }));
+    }
+
+    #[test]
     fn followers_share_the_cost_of_a_prefix_unless_memory_is_full() {
         let terms = |followers, fill, device_tokens| {
             let idle = standing(Overlap { device_tokens, ..Overlap::default() }, 0.0);

@@ -161,6 +161,15 @@ mod tests {
     }
 
     #[test]
+    fn memory_is_unused_until_a_prompt_would_go_beyond_its_end() {
+        let mut freed = Freed::default();
+        assert!(freed.is_unused(9_000, 0));
+        freed.allocate(42_000.0);
+        assert_eq!([7_000, 9_000].map(|tokens| freed.is_unused(tokens, 50_000)), [true, false]);
+        assert!(!freed.is_unused(1, 0), "its size is unknown");
+    }
+
+    #[test]
     fn a_prompt_is_evicted_from_its_end_once_the_memory_has_filled() {
         let mut freed = Freed::default();
         assert_eq!(kept(&freed, 1, 0), 12_800, "another router may have sent it");

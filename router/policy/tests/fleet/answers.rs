@@ -124,6 +124,21 @@ fn a_request_waits_for_the_rest_of_a_step_unless_the_endpoint_is_idle() {
     assert_eq!([(true, 0.02), (true, 1.0), (false, 0.02)].map(wait_ms), [30.0, 25.0, 0.0]);
 }
 
+/// A step takes 50 ms, unless another router has sent prompts. After twice that, the next one is under way.
+#[test]
+fn a_step_that_may_have_prompts_is_about_to_end_once_it_is_overdue() {
+    let wait_ms = |(of_others, after_seconds): (u32, f64)| {
+        let mut world = World::new(1);
+        world.send(Some(0.1));
+        world.pass(after_seconds);
+        let others = Load { in_flight: of_others, ..Load::default() };
+        world.fleet.update_remote_load(world.now, 1, vec![(world.endpoints[0].endpoint.clone(), others)]);
+        let decision = world.fleet.decide(world.now, &crate::ask(100), &world.endpoints, 0).unwrap();
+        (decision.terms().wait_seconds * 1e3).floor()
+    };
+    assert_eq!([(1, 0.07), (0, 0.07), (1, 0.15)].map(wait_ms), [0.0, 25.0, 25.0]);
+}
+
 /// The first endpoint has eight places, as with `--max-num-seqs 8`.
 #[test]
 fn an_endpoint_where_a_request_waits_without_reason_is_full() {
@@ -172,13 +187,14 @@ fn a_limit_is_disproved_by_what_other_routers_run_there() {
     world.pass(5.0);
     world.fleet.loads(world.now);
     world.fleet.ended(world.now, late);
-    let room_seconds = |world: &mut World| {
+    let mut room_seconds = |in_flight, waiting| {
+        let others = Load { in_flight, waiting, held_tokens: 100 * u64::from(in_flight), ..Load::default() };
+        world.fleet.update_remote_load(world.now, 1, vec![(world.endpoints[0].endpoint.clone(), others)]);
         let decision = world.fleet.decide(world.now, &crate::ask(100), &world.endpoints, 0).unwrap();
         world.fleet.ended(world.now, decision.ticket);
         decision.terms().room_seconds
     };
-    assert!(room_seconds(&mut world) > 0.0);
-    let others = Load { in_flight: 8, held_tokens: 800, ..Load::default() };
-    world.fleet.update_remote_load(world.now, 1, vec![(world.endpoints[0].endpoint.clone(), others)]);
-    assert_eq!(room_seconds(&mut world), 0.0);
+    assert!(room_seconds(0, 0) > 0.0);
+    assert!(room_seconds(8, 1) > 0.0, "while one of theirs waits, others may be preempted");
+    assert_eq!(room_seconds(8, 0), 0.0);
 }

@@ -57,6 +57,25 @@ fn a_document_takes_memory_once_until_its_last_answer_ends() {
     assert!(router.has_room_for(4));
 }
 
+/// Two of five endpoints answer, each about a document.
+#[test]
+fn idle_endpoints_get_a_discount_for_a_document_that_is_in_use_at_few() {
+    let discounts = |documents: [u64; 2]| {
+        let Router { mut fleet, now } = Router::new(Instant::now());
+        let endpoints = ["e0", "e1", "e2", "e3", "e4"].map(candidate);
+        for (document, endpoint) in documents.into_iter().zip(endpoints.chunks(1)) {
+            let ticket = fleet.decide(now, &about(document), endpoint, 0).unwrap().ticket;
+            fleet.first_token(now, ticket);
+        }
+        let decision = fleet.decide(now, &about(1), &endpoints, 0).unwrap();
+        decision.considered.iter().map(|one| one.terms.shared_seconds.round()).collect::<Vec<_>>()
+    };
+    // 72 · 7/8 · 3/5 answers are spared 200 steps that read the document, for 2.4 ms each.
+    assert_eq!(discounts([1, 2]), [0.0, 0.0, 18.0, 18.0, 18.0]);
+    assert_eq!(discounts([1, 1]), [0.0; 5], "it is in use wherever anything runs");
+    assert_eq!(discounts([2, 3]), [0.0; 5], "it is not in use");
+}
+
 #[test]
 fn prompts_take_as_much_memory_as_the_engine_counts() {
     let has_room_if_counted = |tokens| {
