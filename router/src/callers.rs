@@ -81,6 +81,11 @@ impl Callers {
         }
     }
 
+    /// Whether requests without a key are served.
+    pub(crate) fn serves_anybody(&self) -> bool {
+        self.known.load().keyless.is_some()
+    }
+
     /// The caller of a request that a gateway forwards. Without an API key, the request is queued as one of the tenant
     /// that the gateway names, and shares cached blocks with all other requests without a key.
     pub(crate) fn identify_for(&self, headers: &HeaderMap, turns_of: Option<TenantId>) -> Result<Arc<Caller>, Refusal> {

@@ -175,7 +175,10 @@ impl Accepting {
             .max_buf_size(Server::BUFFER_BYTES)
             // An event is short and has three parts: copying them costs less than a vectored write.
             .writev(false);
-        let first_request_deadline = Instant::now() + self.limits.first_request_within();
+        // Clients' pools keep spare connections. Where anybody is served, nothing is gained by closing these early.
+        let serves_anybody = self.gateway.callers.serves_anybody();
+        let within = if serves_anybody { self.limits.head_within } else { self.limits.first_request_within() };
+        let first_request_deadline = Instant::now() + within;
         let tls = self.tls.clone();
         let stall = self.limits.client_stall;
         let stop = self.stop.clone();

@@ -34,9 +34,8 @@ pub struct Limits {
     pub connections: usize,
     /// Timeout for a client to send the head of a request, and for a connection to idle between requests, after which
     /// the connection is closed. Default 75 s. It has to exceed the idle timeout of a proxy in front of the router,
-    /// which could otherwise send a request on a connection that is being closed. A new connection is closed after
-    /// 10 s, or after this time if it is shorter, unless a request has come from a caller who is served: one with a
-    /// valid API key, if keys are required.
+    /// which could otherwise send a request on a connection that is being closed. If API keys are required, a new
+    /// connection is closed after 10 s, or after this time if it is shorter, unless a request with a valid key has come.
     #[serde(with = "duration")]
     pub head_within: Duration,
     /// Timeout for a client to send a whole request body, after which the request is answered 408. Default 60 s.

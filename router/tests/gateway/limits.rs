@@ -1,6 +1,6 @@
 //! A request that exceeds a limit gets an error that says so.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use http_body_util::BodyExt;
@@ -93,6 +93,19 @@ async fn a_head_that_is_late_ends_the_connection() {
     let engine = Engine::start().await;
     let cluster = Cluster::of(&[&engine], |config| config.limits.head_within = Duration::from_millis(50)).await;
     assert_eq!(exchange(&cluster, "POST /v1/chat/comple").await, "");
+}
+
+/// A client's pool keeps a connection that it opened in vain, because another one became free sooner. If that were closed
+/// earlier than those that have been used, a request might be sent on it in that moment.
+#[tokio::test]
+async fn without_keys_a_spare_connection_stays_open_as_long_as_an_idle_one() {
+    let idle = Duration::from_secs(11);
+    let engine = Engine::start().await;
+    let cluster = Cluster::of(&[&engine], |config| config.limits.head_within = idle).await;
+    let opened = Instant::now();
+    let mut spare = TcpStream::connect(cluster.router.http_addr()).await.unwrap();
+    assert_eq!(spare.read(&mut [0]).await.unwrap(), 0);
+    assert!(opened.elapsed() >= idle, "{:?}", opened.elapsed());
 }
 
 /// If the rest of a body is late, the answer must come before the connection times out.
