@@ -101,8 +101,8 @@ impl Limits {
         self.body.bytes().min(self.bodies.bytes())
     }
 
-    /// Timeout for the first request of a caller who is served, after which a new connection is closed, even in the
-    /// middle of a request: otherwise, clients without an API key could occupy all connections.
+    /// Timeout for the first request with a valid API key, if keys are required. After it, a new connection is closed,
+    /// even in the middle of a request: otherwise, clients without a key could occupy all connections.
     pub(crate) fn first_request_within(&self) -> Duration {
         Duration::from_secs(10).min(self.head_within)
     }

@@ -109,34 +109,24 @@ fn an_endpoint_whose_answers_are_slower_gets_fewer() {
     assert!(counts[0] > 0 && 3 * counts[0] < 2 * counts[1], "{counts:?}");
 }
 
+/// A step takes 50 ms, or up to twice that if another router may have sent prompts.
 #[test]
 fn a_request_waits_for_the_rest_of_a_step_unless_the_endpoint_is_idle() {
-    let wait_ms = |(goes_on, after_seconds): (bool, f64)| {
+    let wait_ms = |goes_on: bool, of_others, after_seconds| {
         let mut world = World::new(1);
         let (_, ticket) = world.send(Some(0.1));
         if !goes_on {
             world.fleet.ended(world.now, ticket);
         }
         world.pass(after_seconds);
-        let decision = world.fleet.decide(world.now, &crate::ask(100), &world.endpoints, 0).unwrap();
-        (decision.terms().wait_seconds * 1e3).floor()
-    };
-    assert_eq!([(true, 0.02), (true, 1.0), (false, 0.02)].map(wait_ms), [30.0, 25.0, 0.0]);
-}
-
-/// A step takes 50 ms, unless another router has sent prompts. After twice that, the next one is under way.
-#[test]
-fn a_step_that_may_have_prompts_is_about_to_end_once_it_is_overdue() {
-    let wait_ms = |(of_others, after_seconds): (u32, f64)| {
-        let mut world = World::new(1);
-        world.send(Some(0.1));
-        world.pass(after_seconds);
         let others = Load { in_flight: of_others, ..Load::default() };
         world.fleet.update_remote_load(world.now, 1, vec![(world.endpoints[0].endpoint.clone(), others)]);
         let decision = world.fleet.decide(world.now, &crate::ask(100), &world.endpoints, 0).unwrap();
         (decision.terms().wait_seconds * 1e3).floor()
     };
-    assert_eq!([(1, 0.07), (0, 0.07), (1, 0.15)].map(wait_ms), [0.0, 25.0, 25.0]);
+    assert_eq!([0.02, 0.07, 1.0].map(|seconds| wait_ms(true, 0, seconds)), [30.0, 25.0, 25.0]);
+    assert_eq!([0.07, 0.15].map(|seconds| wait_ms(true, 1, seconds)), [0.0, 25.0]);
+    assert_eq!(wait_ms(false, 0, 0.02), 0.0);
 }
 
 /// The first endpoint has eight places, as with `--max-num-seqs 8`.
