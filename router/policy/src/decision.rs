@@ -61,6 +61,8 @@ pub struct Candidate<'a> {
     pub memory_tokens: u64,
     /// Requests that the endpoint runs at most at the same time; `None` if that is unknown.
     pub places: Option<u32>,
+    /// Most requests that its gauges have shown to run at the same time; 0 if these were never read.
+    pub most_running: u32,
     /// Capacity of the node's tiers in tokens; 0 if it has none, or if it is unknown.
     pub tier_tokens: u64,
     /// Leading tokens in the tiers of each node that has any, under this endpoint's model key; sorted by node.

@@ -12,6 +12,8 @@ pub struct Limits {
     memory_tokens: AtomicU64,
     /// 0: unknown.
     places: AtomicU32,
+    /// That of `shown`, for requests to read without a lock.
+    most_running: AtomicU32,
     /// What its gauges have shown; `None`: it has none that are of use.
     shown: Mutex<Option<Places>>,
     is_wanted: AtomicBool,
@@ -28,6 +30,11 @@ impl Limits {
     /// Requests that it runs at most at the same time; `None` if that is unknown.
     pub fn places(&self) -> Option<u32> {
         Some(self.places.load(Ordering::Relaxed)).filter(|places| *places > 0)
+    }
+
+    /// Most requests that its gauges have shown to run at the same time; 0 if these were never read.
+    pub fn most_running(&self) -> u32 {
+        self.most_running.load(Ordering::Relaxed)
     }
 
     /// Records that it was sent a request beside so many others. Its limits matter once it is busy, even if it is never asked
@@ -70,12 +77,14 @@ impl Limits {
         } else {
             *shown = None;
         }
+        self.most_running.store(shown.map_or(0, |places| places.most_running()), Ordering::Relaxed);
     }
 
     /// The engine may have been restarted with other limits.
     pub(super) fn forget(&self) {
         *self.shown.lock() = Some(Places::default());
         self.places.store(0, Ordering::Relaxed);
+        self.most_running.store(0, Ordering::Relaxed);
         self.set_memory(Self::UNREAD);
     }
 }
@@ -85,6 +94,7 @@ impl Default for Limits {
         Self {
             memory_tokens: Self::UNREAD.into(),
             places: 0.into(),
+            most_running: 0.into(),
             shown: Mutex::new(Some(Places::default())),
             is_wanted: false.into(),
         }
@@ -115,5 +125,18 @@ mod tests {
         limits.set_places(32);
         limits.read(None);
         assert_eq!((are_read_after(8), limits.places()), (false, Some(32)));
+    }
+
+    #[test]
+    fn the_most_requests_that_ran_count_only_while_gauges_could_show_more() {
+        let limits = Limits::default();
+        let most_after = |running: Option<u32>| {
+            limits.read(running.map(|running| Gauges { running, waiting: 0, memory_used: 0.5 }));
+            limits.most_running()
+        };
+        assert_eq!([Some(20), Some(10)].map(most_after), [20, 20]);
+        limits.forget();
+        assert_eq!(limits.most_running(), 0);
+        assert_eq!([Some(10), None].map(most_after), [10, 0]);
     }
 }

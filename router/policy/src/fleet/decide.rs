@@ -13,11 +13,10 @@ use super::overflow::{Taken, expect_overflow};
 use super::seen::Seen;
 use super::{Fleet, Routed};
 use crate::holders::Holders;
-use crate::popular;
 use crate::rate::{Rate, Rates};
 use crate::score::{Crowding, Outlook, Standing, score};
 use crate::step::{Pace, Step};
-use crate::{Ask, Candidate, Considered, Decision, Overlap, Policy, Ticket};
+use crate::{Ask, Candidate, Considered, Decision, Overlap, Policy, Ticket, places, popular};
 
 /// Endpoints, with the cost of a request at each. Both lists are in the same order.
 pub(super) struct Weighed<'c, 'a> {
@@ -250,6 +249,7 @@ impl Fleet {
         let mean_in_flight = mean_in_flight(snapshots);
         let seen = Seen::at_any(snapshots.iter().map(|snapshot| &snapshot.seen));
         let cache_size = CacheSize::of_all(snapshots.iter().map(|snapshot| snapshot.cache_size));
+        let most_places = snapshots.iter().filter_map(|snapshot| snapshot.candidate.places).max();
         for snapshot in &mut *snapshots {
             // First tokens in a queue with other routers' prompts show nothing. The few that came before it formed would
             // make equal endpoints look unequal for as long as it lasts.
@@ -263,13 +263,14 @@ impl Fleet {
                 endpoint.set_speeds(snapshot.step, snapshot.rates.prefill);
                 let memory_tokens = endpoint.memory_tokens(snapshot.candidate, &cache_size);
                 endpoint.room.set_memory(memory_tokens);
-                endpoint.room.set_places(snapshot.candidate.places);
+                let places = places::assumed(snapshot.candidate, most_places, snapshot.seen.most_requests());
+                endpoint.room.set_places(places);
                 snapshot.is_fresh = endpoint.freed.is_unused(ask.tokens, memory_tokens);
                 snapshot.device_tokens =
                     endpoint.cached_tokens(ask, snapshot.candidate, snapshot.shared_tokens, &cache_size);
                 snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, ask.streamed, &seen);
                 snapshot.taken = endpoint.taken();
-                if snapshot.candidate.places.is_none() {
+                if places.is_none() {
                     snapshot.crowding.unseen_answers = seen.unseen_wait(snapshot.in_flight.into(), mean_in_flight);
                 }
             }

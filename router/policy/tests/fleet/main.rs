@@ -42,6 +42,7 @@ fn candidate(name: &str) -> Candidate<'static> {
         reported: true,
         memory_tokens: 0,
         places: None,
+        most_running: 0,
         tier_tokens: 0,
         nodes: &[],
     }

@@ -61,6 +61,19 @@ fn answers_beyond_the_places_wait_and_do_not_grow() {
 }
 
 #[test]
+fn the_places_of_one_endpoint_count_for_another_until_that_has_run_more() {
+    let waiting = |most_running| {
+        let mut world = World::new(Candidate { most_running, ..candidate("e") });
+        let both = [world.endpoint.clone(), Candidate { places: Some(4), ..candidate("other") }];
+        let decision = world.fleet.decide(world.now, &ask(1_000), &both, 0).unwrap();
+        world.fleet.ended(world.now, decision.ticket);
+        world.after(1).0
+    };
+    assert_eq!([3, 4, 5].map(waiting), [2, 2, 0]);
+    assert_eq!(waiting(0), 0, "it has no gauges that could show more");
+}
+
+#[test]
 fn the_last_answer_is_preempted_if_memory_runs_out_until_there_is_room_for_it() {
     let mut world = World::new(Candidate { memory_tokens: 6_000, ..candidate("e") });
     assert_eq!(world.after(1).0, 1, "five prompts fit");

@@ -145,6 +145,7 @@ impl Weft {
                     0
                 },
                 places: self.places[view.router][replica].0.get(),
+                most_running: self.places[view.router][replica].0.most_running(),
                 tier_tokens: view.setup.tier_tokens(),
                 nodes,
             })
