@@ -2,7 +2,7 @@
 //!
 //! A first token proves that all requests there fit: an engine begins none while an earlier one is preempted. A request that
 //! waits for much longer than the prompts ahead of it take suggests that no more fits than was proved. But requests are late
-//! for other reasons, too. So that holds only until the endpoint has run clearly more than it did then, and for a minute.
+//! for other reasons, too. So that holds only until the endpoint has run clearly more than it did then, and for ten minutes.
 //!
 //! Endpoints of a model usually have the same limits. So what one has shown counts for all, until they run more: otherwise,
 //! the others would get its requests until they are overfull.
@@ -34,8 +34,11 @@ pub(super) struct Seen {
 const ERROR: f64 = 1.1;
 
 impl FirstTokens {
-    /// An engine may be restarted with other limits.
-    const FORGOTTEN: Duration = Duration::from_secs(60);
+    /// A limit may have been learnt by mistake. But while it is kept to, no request is late, and each time that it is
+    /// found anew, some have to wait.
+    const LIMIT_LASTS: Duration = Duration::from_secs(600);
+    /// An engine may be restarted with lower limits.
+    const PROOF_LASTS: Duration = Duration::from_secs(60);
 
     /// A first token has come, and so much runs with it.
     pub(super) fn came(&mut self, now: Instant, running: Held) {
@@ -44,7 +47,7 @@ impl FirstTokens {
             self.proved = Some(now);
         }
         self.seen.most = most.max(running);
-        self.late = self.late.filter(|(_, at)| now.saturating_duration_since(*at) < Self::FORGOTTEN);
+        self.late = self.late.filter(|(_, at)| now.saturating_duration_since(*at) < Self::LIMIT_LASTS);
         self.conclude();
     }
 
@@ -55,7 +58,7 @@ impl FirstTokens {
 
     /// A first token is late while so much runs. `wanted`: that, and its request.
     pub(super) fn missed(&mut self, now: Instant, running: Held, wanted: Held) {
-        if self.proved.is_none_or(|at| now.saturating_duration_since(at) > Self::FORGOTTEN) {
+        if self.proved.is_none_or(|at| now.saturating_duration_since(at) > Self::PROOF_LASTS) {
             self.seen.most = running;
             self.proved = Some(now);
             self.late = None;
@@ -158,8 +161,8 @@ mod tests {
             Self::running(requests, tokens).late_beside(requests, tokens)
         }
 
-        fn later(self) -> Self {
-            Self(self.0, self.1 + Duration::from_secs(61))
+        fn after_minutes(self, minutes: u64) -> Self {
+            Self(self.0, self.1 + Duration::from_secs(60 * minutes))
         }
 
         /// Its places and its memory.
@@ -179,7 +182,12 @@ mod tests {
         assert_eq!(Engine::full_with(32.0, 2e4).limits(), [32.0, 2e4]);
         assert_eq!(Engine::full_with(2.0, 2e4).limits(), [NONE, 2e4], "no engine has so few places");
         assert_eq!(Engine::full_with(32.0, 3e3).limits(), [32.0, NONE], "or so little memory");
-        assert_eq!(Engine::full_with(32.0, 2e4).later().runs(1.0, 100.0).limits(), [NONE, NONE]);
+    }
+
+    #[test]
+    fn a_limit_lasts_for_some_minutes_in_which_nothing_is_late() {
+        let after = |minutes| Engine::full_with(32.0, 2e4).after_minutes(minutes).runs(1.0, 100.0).limits();
+        assert_eq!([9, 11].map(after), [[32.0, 2e4], [NONE, NONE]]);
     }
 
     #[test]
@@ -192,7 +200,7 @@ mod tests {
         assert_eq!(Engine::full_with(32.0, 2e4).runs(34.0, 3e4).limits(), [34.0, NONE]);
         assert_eq!(Engine::full_with(32.0, 2e4).runs(40.0, 3e4).limits(), [NONE, NONE]);
         assert_eq!(Engine::running(60.0, 4e4).late_beside(32.0, 2e4).limits(), [NONE, NONE]);
-        let restarted = Engine::running(60.0, 4e4).later().late_beside(32.0, 2e4);
+        let restarted = Engine::running(60.0, 4e4).after_minutes(2).late_beside(32.0, 2e4);
         assert_eq!(restarted.limits(), [32.0, 2e4]);
     }
 
