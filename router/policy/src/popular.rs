@@ -60,7 +60,7 @@ impl Default for Popular {
 pub(crate) fn spared_by_another(holders: usize) -> f64 {
     /// Requests with the prefix that are assumed to run at the same time. Chosen in the simulator: with it, a document is
     /// computed a second time if that takes little longer than waiting for the first.
-    const TOGETHER: f64 = 12.0;
+    const TOGETHER: f64 = 13.0;
     let holders = holders.max(1) as f64;
     TOGETHER.powi(2) * (1.0 / holders - 1.0 / (holders + 1.0))
 }
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn each_further_holder_of_a_prefix_spares_fewer_answers() {
-        assert_eq!([0, 1, 2, 3].map(|holders| spared_by_another(holders).round()), [72.0, 72.0, 24.0, 12.0]);
+        assert_eq!([0, 1, 2, 3].map(|holders| spared_by_another(holders).round()), [85.0, 85.0, 28.0, 14.0]);
     }
 
     #[test]

@@ -70,8 +70,8 @@ fn idle_endpoints_get_a_discount_for_a_document_that_is_in_use_at_few() {
         let decision = fleet.decide(now, &about(1), &endpoints, 0).unwrap();
         decision.considered.iter().map(|one| one.terms.shared_seconds.round()).collect::<Vec<_>>()
     };
-    // 72 · 7/8 · 3/5 answers are spared 200 steps that read the document, for 2.4 ms each.
-    assert_eq!(discounts([1, 2]), [0.0, 0.0, 18.0, 18.0, 18.0]);
+    // 84.5 · 7/8 · 3/5 answers are spared 200 steps that read the document, for 2.4 ms each.
+    assert_eq!(discounts([1, 2]), [0.0, 0.0, 21.0, 21.0, 21.0]);
     assert_eq!(discounts([1, 1]), [0.0; 5], "it is in use wherever anything runs");
     assert_eq!(discounts([2, 3]), [0.0; 5], "it is not in use");
 }
