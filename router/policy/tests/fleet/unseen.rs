@@ -62,15 +62,20 @@ fn answers_beyond_the_places_wait_and_do_not_grow() {
 
 #[test]
 fn the_places_of_one_endpoint_count_for_another_until_that_has_run_more() {
-    let waiting = |most_running| {
-        let mut world = World::new(Candidate { most_running, ..candidate("e") });
+    let with_gauges = |most_running| World::new(Candidate { most_running, ..candidate("e") });
+    let waiting = |mut world: World| {
         let both = [world.endpoint.clone(), Candidate { places: Some(4), ..candidate("other") }];
         let decision = world.fleet.decide(world.now, &ask(1_000), &both, 0).unwrap();
         world.fleet.ended(world.now, decision.ticket);
         world.after(1).0
     };
-    assert_eq!([3, 4, 5].map(waiting), [2, 2, 0]);
-    assert_eq!(waiting(0), 0, "it has no gauges that could show more");
+    assert_eq!([3, 4, 5].map(with_gauges).map(waiting), [2, 2, 0]);
+    assert_eq!(waiting(with_gauges(0)), 0, "it has no gauges that could show more");
+    let mut world = with_gauges(3);
+    let streamed = world.send(true);
+    world.fleet.first_token(world.now, streamed);
+    world.send(false);
+    assert_eq!(waiting(world), 0, "a first token has shown more");
 }
 
 #[test]
