@@ -6,6 +6,7 @@
 
 mod reply;
 mod request;
+mod tools;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -293,6 +293,36 @@ async fn invalid_requests_are_refused_with_a_reason() {
 
 /// vLLM does the same.
 #[tokio::test]
+async fn a_tool_is_called_only_if_the_chat_has_it() {
+    let engine = Engine::start(|_| {}).await;
+    let tool = |name| json!({"type": "function", "function": {"name": name}});
+    let answer = async |tools: Value, choice: Value| {
+        let messages = json!([{"role": "user", "content": "List the files."}]);
+        let chat = json!({"messages": messages, "max_tokens": 2, "tools": tools, "tool_choice": choice});
+        engine.post("/v1/chat/completions", &chat).await
+    };
+    for (tools, choice, reason) in [
+        (Value::Null, json!("auto"), "needs tools"),
+        (Value::Null, tool("bash"), "needs tools"),
+        (json!([tool("edit")]), tool("bash"), "not among the tools"),
+        (json!([tool("bash")]), json!("any"), "expected none, auto, required"),
+    ] {
+        let (status, answer) = answer(tools, choice).await;
+        assert_eq!(status, StatusCode::BAD_REQUEST, "{answer}");
+        assert!(answer["error"]["message"].as_str().unwrap().contains(reason), "{answer}");
+    }
+    for (tools, choice, finish) in [
+        (Value::Null, json!("none"), "length"),
+        (json!([tool("bash")]), json!("auto"), "length"),
+        (json!([tool("edit"), tool("bash")]), tool("bash"), "tool_calls"),
+    ] {
+        let (_, answer) = answer(tools, choice).await;
+        assert_eq!(answer["choices"][0]["finish_reason"], finish, "{answer}");
+    }
+}
+
+/// vLLM does the same.
+#[tokio::test]
 async fn the_model_is_optional_and_stream_may_be_a_string() {
     let engine = Engine::start(|_| {}).await;
     let mut request = completion(&prompt(1, 1), 1);

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use weft_tokens::{ModelFiles, TokensError};
 use weft_types::Salts;
 
+use super::tools::{self, Tool};
 use crate::engine::{EngineError, Job};
 
 /// The API of a request.
@@ -66,20 +67,9 @@ struct Body {
     #[serde(default)]
     cache_salt: Option<String>,
     #[serde(default)]
-    tool_choice: Option<ToolChoice>,
-}
-
-/// Whether the answer has to call a tool. Without a name, none is called.
-#[derive(Debug, Deserialize)]
-#[serde(untagged)]
-enum ToolChoice {
-    Named { function: ToolName },
-    Other(IgnoredAny),
-}
-
-#[derive(Debug, Deserialize)]
-struct ToolName {
-    name: String,
+    tools: Option<Vec<Tool>>,
+    #[serde(default)]
+    tool_choice: Option<Tool>,
 }
 
 /// An error response in OpenAI's format.
@@ -115,6 +105,8 @@ pub(crate) fn parse(kind: Kind, bytes: &[u8], files: &ModelFiles, served: &[Stri
     if max_tokens == Some(0) {
         return Err(Refused::bad_request("max_tokens must be at least 1".to_owned()));
     }
+    let choice = body.tool_choice.filter(|_| kind == Kind::Chat);
+    let tool = tools::called(choice, body.tools.as_deref()).map_err(|why| Refused::bad_request(why.to_owned()))?;
     let prompt = match kind {
         Kind::Chat => files.chat_prompt(bytes)?,
         Kind::Completion => files.completion_prompt(bytes)?,
@@ -125,10 +117,6 @@ pub(crate) fn parse(kind: Kind, bytes: &[u8], files: &ModelFiles, served: &[Stri
     let ignore_eos = body.ignore_eos.unwrap_or(false);
     let job = Job { prompt, salt: body.cache_salt, max_tokens, ignore_eos };
     let stream = body.stream.then(|| body.stream_options.unwrap_or_default());
-    let tool = match body.tool_choice {
-        Some(ToolChoice::Named { function }) if kind == Kind::Chat => Some(function.name),
-        _ => None,
-    };
     Ok(Request { job, model, stream, tool })
 }
 
