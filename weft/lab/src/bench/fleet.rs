@@ -236,11 +236,7 @@ fn table(cells: &[Cell], waits: &[Waits]) -> Table {
     for (cell, waits) in cells.iter().zip(waits) {
         let names = [cell.fleet.clone(), cell.traffic.name.to_owned(), format!("{:.0} %", 100.0 * cell.load)];
         let seconds = waits.ours_s.map(|seconds| format!("{seconds:.2} s"));
-        let ratios = waits.ratios().into_iter().enumerate().map(|(figure, ratio)| match waits.errors {
-            Some(errors) => format!("{ratio:.2} ± {:.2}", errors[figure]),
-            None => format!("{ratio:.2}"),
-        });
-        table.row(names.into_iter().chain(seconds).chain(ratios).chain([waits.runs.to_string()]));
+        table.row(names.into_iter().chain(seconds).chain(waits.ratio_texts()).chain([waits.runs.to_string()]));
     }
     table
 }

@@ -41,7 +41,10 @@ pub(super) async fn compare(
     let waits = cells.iter().map(async |cell| {
         let contenders = contenders(cell, peers);
         let runs = try_join_all((0..seeds).map(|seed| run(cell, &contenders, seed, &turns))).await?;
-        Ok(Waits::mean(contenders[1..].iter().map(Contender::name), &runs))
+        let waits = Waits::mean(contenders[1..].iter().map(Contender::name), &runs);
+        // The table comes only with the last cell, which may be hours later.
+        turns.progress.suspend(|| eprintln!("{}, to the best other: {}", cell.name(), waits.ratio_texts().join(", ")));
+        Ok(waits)
     });
     let waits = join_all(waits).await;
     turns.progress.finish_and_clear();

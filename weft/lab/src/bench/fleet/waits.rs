@@ -52,6 +52,15 @@ impl Waits {
         std::array::from_fn(|figure| self.ours_s[figure] / best_s[figure])
     }
 
+    /// The ratios as they are shown, with their errors.
+    pub(super) fn ratio_texts(&self) -> [String; 4] {
+        let ratios = self.ratios();
+        std::array::from_fn(|figure| match self.errors {
+            Some(errors) => format!("{:.2} ± {:.2}", ratios[figure], errors[figure]),
+            None => format!("{:.2}", ratios[figure]),
+        })
+    }
+
     /// Whether all figures of a policy are near the best of all policies.
     pub(super) fn is_near_best(&self, waits_s: &[f64; 4]) -> bool {
         let best_s = self.best_s();
