@@ -39,7 +39,7 @@ impl Fleet {
     /// How long a new prompt is held at most.
     pub(super) fn reserve_within(&self, weighed: &Weighed<'_, '_>) -> Duration {
         /// Seconds for each one that a request loses: that delays all the others at its endpoint, which are about as many.
-        const FOR_EACH_LOST: f64 = 24.0;
+        const FOR_EACH_LOST: f64 = 20.0;
         /// The loss is an estimate. This limits what a wrong one costs.
         const SECONDS_MAX: f64 = 10.0;
         if !self.reserve_within.is_zero() {
