@@ -8,7 +8,7 @@
 //! cost(k)    = first(k) + answer(k) + others(k) + full(k) - shared(k) + copies(k) + avoided(k)
 //!
 //! first(k)   = (8 + haste) · (max(wait(k), fetch(k)) + prefill(k))
-//! wait(k)    = rest of k's step + time to compute the prompts that wait at k + room(k)
+//! wait(k)    = rest of k's step + time to compute the prompts that wait at k, which share steps + room(k)
 //! room(k)    = time until enough answers have ended at k: for a place, and for KV memory
 //! fetch(k)   = time to load cached tokens from the tiers of k's node, and from a peer what they lack
 //! prefill(k) = a step + adapter(k) + time to compute the new tokens
@@ -16,7 +16,7 @@
 //! others(k)  = (requests beside it at k + 1 + 2 · 8 · those that wait) · prefill(k)
 //!              + requests at k · length · time to read a token · prompt
 //! full(k)    = 2 · haste · room(k) + displaces(k) · time to compute the new tokens
-//!              + (8 + 3 · haste) · expected wait for a place or for memory, while k may have a limit that is unknown
+//!              + (8 + 3 · haste) · expected wait at a limit of k that is unknown, or that its answers may outgrow
 //!              + 2 · 8 · (8 + haste) · min(1, fill(k) without the request)⁴ · twice(k) · answer(k)
 //! displaces(k) = max(64 · min(1, fill(k))⁴, 256 · share of the places that is taken everywhere²)
 //!              + max(2 if the session was not at k, 96 · losing), unless the prompt fits into never used memory of k
@@ -68,9 +68,10 @@
 //! how much context runs, how long answers get, and how much runs at an endpoint when a request waits there for no other
 //! reason. Endpoints of a model count as equally fast until their answers show a difference of a fifth. The first tokens of
 //! non-streamed answers are never seen: they are assumed to come as predicted, as far as there is room, but not before that
-//! of a streamed answer ahead. Without any streams, the speed of prompts follows from the duration of steps. Until its
-//! [`Places`] are known, an endpoint with more requests than the others, and than any has run, may have none left. Until the
-//! size of its memory is known, answers may outgrow that of an endpoint which holds more than the others.
+//! of a streamed answer ahead, and not after the end of one behind. Without any streams, the speed of prompts follows from
+//! the duration of steps. Until its [`Places`] are known, an endpoint with more requests than the others, and than any has
+//! run, may have none left. Until the size of its memory is known, answers may outgrow that of an endpoint which holds more
+//! than the others.
 //! `docs/routing-study.md` compares the policy with others.
 //!
 //! Before that, [`Queue`] decides which requests are admitted at all, [`Fleet::holds`] whether one waits in the router

@@ -72,7 +72,7 @@ pub(crate) struct Crowding {
     pub(crate) evicts: f64,
     /// Time until there is room for the request, relative to the duration of an answer.
     pub(crate) answers: f64,
-    /// The same for a limit that cannot be seen, times the chance that there is one.
+    /// The same for a limit that may be unknown, or that answers may grow into, times the chance of that.
     pub(crate) unseen_answers: f64,
     /// The request may have to wait for room, for all that the router knows.
     pub(crate) may_block: bool,

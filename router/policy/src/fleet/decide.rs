@@ -268,10 +268,10 @@ impl Fleet {
                 snapshot.is_fresh = endpoint.freed.is_unused(ask.tokens, memory_tokens);
                 snapshot.device_tokens =
                     endpoint.cached_tokens(ask, snapshot.candidate, snapshot.shared_tokens, &cache_size);
-                snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, ask.streamed, &seen);
+                snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, &seen);
                 snapshot.taken = endpoint.taken();
                 if places.is_none() {
-                    snapshot.crowding.unseen_answers = seen.unseen_wait(snapshot.in_flight.into(), mean_in_flight);
+                    snapshot.crowding.unseen_answers += seen.unseen_wait(snapshot.in_flight.into(), mean_in_flight);
                 }
             }
         }

@@ -39,6 +39,8 @@ pub(super) struct Endpoint {
     arrivals: Arrivals,
     pub(super) running: Running,
     pub(super) preempted: Preempted,
+    /// When it was last [presumed](Endpoint::presume) which answers run.
+    pub(super) presumed: Instant,
     pub(super) room: Room,
     pub(super) first_tokens: FirstTokens,
     pub(super) prefixes: Prefixes,
@@ -83,6 +85,7 @@ impl Endpoint {
             arrivals: Arrivals::new(now),
             running: Running::new(now),
             preempted: Preempted::default(),
+            presumed: now,
             room: Room::default(),
             first_tokens: FirstTokens::default(),
             prefixes: Prefixes::default(),
@@ -204,14 +207,14 @@ impl Endpoint {
     }
 
     /// How crowded it would be with a request whose prompt needs memory for `own_tokens`. `length`: of an answer.
-    pub(super) fn crowding(&self, own_tokens: u32, length: f64, streamed: bool, all: &Seen) -> Crowding {
+    pub(super) fn crowding(&self, own_tokens: u32, length: f64, all: &Seen) -> Crowding {
         let added_tokens = self.scale.of(own_tokens.into());
         let held = self.held().with(added_tokens);
         let prompt_tokens = self.scale.of(match self.in_flight {
             0 => own_tokens.into(),
             count => self.prefixes.own_tokens() as f64 / f64::from(count),
         });
-        let demand = Demand { held, added_tokens, running: self.held_by_running(), prompt_tokens, length, streamed };
+        let demand = Demand { held, added_tokens, running: self.held_by_running(), prompt_tokens, length };
         self.room.crowding(demand, &self.first_tokens.seen, all)
     }
 
@@ -246,7 +249,7 @@ impl Endpoint {
             computed_tokens,
             work,
             prefill_seconds,
-            computing_seconds: self.prefill.seconds_for(work),
+            computing_seconds: terms.adapter_seconds + self.prefill.seconds_for(work),
             evicted_seconds: self.prefill.seconds_for(priors.work(ask.tokens, guessed_tokens)),
             beginning: if terms.peer_tokens == 0 { ask.beginning.clone() } else { Beginning::default() },
             streamed: ask.streamed,
@@ -265,12 +268,19 @@ impl Endpoint {
     /// Handles the first token of a request. Returns how long its prefill took, if it was awaited.
     pub(super) fn first_token(&mut self, now: Instant, ticket: Ticket) -> Option<Duration> {
         self.stepped = Some(now);
+        let took = self.has_begun(now, ticket)?;
+        self.resume_before(ticket);
+        self.first_tokens.came(now, self.held_by_running());
+        Some(took)
+    }
+
+    /// An answer has shown that it has begun, and so have those ahead of it. Returns how long its prefill took, if it
+    /// was taken to wait.
+    pub(super) fn has_begun(&mut self, now: Instant, ticket: Ticket) -> Option<Duration> {
         let (took, begun) = self.waiting.first_token(now, ticket)?;
         for prompt in &begun {
             self.begin(now, prompt);
         }
-        self.resume_before(ticket);
-        self.first_tokens.came(now, self.held_by_running());
         Some(took)
     }
 

@@ -5,6 +5,7 @@
 //! [seen](super::seen) from first tokens.
 
 use super::held::Held;
+use super::overflow;
 use super::seen::Seen;
 use crate::score::{Crowding, Scarce};
 
@@ -30,14 +31,11 @@ pub(super) struct Demand {
     pub(super) prompt_tokens: f64,
     /// Expected tokens of an answer.
     pub(super) length: f64,
-    pub(super) streamed: bool,
 }
 
 impl Room {
     /// From this share of its memory on, an endpoint may be out of it: tokens may be estimated, and others may use it.
     const NEARLY_FULL: f64 = 0.7;
-    /// Share of its length by which each answer may be further than the router presumes, if they are not streamed.
-    const UNSEEN_GROWTH: f64 = 0.1;
 
     pub(super) fn set_memory(&mut self, tokens: u64) {
         self.memory_tokens = tokens as f64;
@@ -66,7 +64,7 @@ impl Room {
     /// How crowded the endpoint would be. Not at all, if none of its limits is known. `own`: what it has shown of them.
     /// `all`: see [`Seen::at_any`].
     pub(super) fn crowding(&self, demand: Demand, own: &Seen, all: &Seen) -> Crowding {
-        let Demand { held, added_tokens, running, prompt_tokens, length, streamed } = demand;
+        let Demand { held, added_tokens, running, prompt_tokens, length } = demand;
         let shown = own.limits(all, self.memory_tokens().is_some());
         let limits = Held {
             requests: self.places.unwrap_or(shown.requests),
@@ -78,12 +76,12 @@ impl Room {
         let others = (held.requests - 1.0).max(running);
         // So many answers have to end before there is a place for the request, and memory.
         let for_a_place = held.requests - limits.requests;
-        let unseen_tokens = if streamed { 0.0 } else { Self::UNSEEN_GROWTH * others * length };
-        let for_memory = (held.tokens + unseen_tokens - limits.tokens) / (prompt_tokens + length).max(1.0);
+        let for_memory = (held.tokens - limits.tokens) / (prompt_tokens + length).max(1.0);
         let ends = for_a_place.max(for_memory).max(0.0);
         let fill = (held.tokens + (others - running) * length) / limits.tokens;
         // In a long queue, the answers ahead of it grow to their whole length before it has its turn.
         let answers = (ends / running.max(others - ends)).max(fill - 1.0);
+        let unseen_answers = overflow::wait_for_known(limits.tokens, limits.tokens - held.tokens, others, length);
         let added = added_tokens / limits.tokens;
         let may_block = for_a_place > 0.0 || fill > 0.95;
         let scarce = if running / limits.requests > memory_used {
@@ -94,7 +92,7 @@ impl Room {
             Scarce::Nothing
         };
         let places_taken = held.requests / limits.requests;
-        Crowding { fill, places_taken, added, evicts, answers, unseen_answers: 0.0, may_block, scarce }
+        Crowding { fill, places_taken, added, evicts, answers, unseen_answers, may_block, scarce }
     }
 
     /// See [`Crowding::evicts`]. The cache is the memory that `running_tokens` leave, and `waiting_tokens` are taken from it.
@@ -119,14 +117,7 @@ mod tests {
     fn ends(room: &Room, running: f64, waiting: f64, tokens: f64) -> f64 {
         let of = |requests| Held { requests, tokens: 100.0 * requests };
         let held = of(running + waiting).with(tokens);
-        let demand = Demand {
-            held,
-            added_tokens: tokens,
-            running: of(running),
-            prompt_tokens: 100.0,
-            length: 0.0,
-            streamed: true,
-        };
+        let demand = Demand { held, added_tokens: tokens, running: of(running), prompt_tokens: 100.0, length: 0.0 };
         running * room.crowding(demand, &Seen::default(), &Seen::default()).answers
     }
 
@@ -140,6 +131,21 @@ mod tests {
         assert_eq!(ends(&room, 32.0, 3.0, 100.0), 4.0, "others wait already");
         assert_eq!(ends(&room, 20.0, 0.0, 100.0), 0.0);
         assert_eq!(ends(&room, 20.0, 0.0, 2_000.0), 3.0, "a long prompt needs more memory than is free");
+    }
+
+    /// Sixteen requests hold four fifths of the memory, or half of it.
+    #[test]
+    fn long_answers_may_outgrow_a_memory_that_is_not_full_yet() {
+        let mut room = Room::default();
+        room.set_memory(30_000);
+        let risk = |tokens, length| {
+            let running = Held { requests: 16.0, tokens };
+            let demand = Demand { held: running.with(0.0), added_tokens: 0.0, running, prompt_tokens: 0.0, length };
+            room.crowding(demand, &Seen::default(), &Seen::default()).unseen_answers
+        };
+        assert!((0.003..0.005).contains(&risk(24_000.0, 1_000.0)), "1.5 deviations: 117 tokens too many, on average");
+        assert!(risk(15_000.0, 1_000.0) < 1e-4);
+        assert!(risk(24_000.0, 100.0) < 1e-9, "short answers do not");
     }
 
     #[test]
@@ -158,7 +164,7 @@ mod tests {
         room.set_memory(20_000);
         let held = Held { requests: 221.0, tokens: 20_000.0 };
         let running = Held { requests: 20.0, ..held };
-        let demand = Demand { held, added_tokens: 0.0, running, prompt_tokens: 0.0, length: 1_000.0, streamed: true };
+        let demand = Demand { held, added_tokens: 0.0, running, prompt_tokens: 0.0, length: 1_000.0 };
         assert_eq!(room.crowding(demand, &Seen::default(), &Seen::default()).answers, 10.0, "200 wait");
     }
 }

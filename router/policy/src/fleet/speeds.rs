@@ -40,6 +40,8 @@ impl Endpoint {
     ) {
         self.running.go_on(now, &self.step);
         let may_have_waited = routed.may_block || !self.running.has_run_through(ticket);
+        // If prompts are computed faster than was assumed, their queue would otherwise seem to grow forever.
+        self.has_begun(now, ticket);
         if f64::from(tokens) > (length / 2.0).max(1.0) && !(may_have_waited && self.pace.is_known()) {
             let whole = now.saturating_duration_since(routed.routed).as_secs_f64();
             let rest = Duration::from_secs_f64((whole - routed.terms.ttft_seconds()).max(0.3 * whole));

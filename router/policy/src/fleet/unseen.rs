@@ -38,8 +38,12 @@ impl Preempted {
 }
 
 impl Endpoint {
+    /// No engine's steps are shorter.
+    const STEP_SECONDS_MIN: f64 = 1e-3;
+
     /// Preempts, resumes and begins the answers with which the engine should have done so by now.
     pub(super) fn presume(&mut self, now: Instant) {
+        let last = std::mem::replace(&mut self.presumed, now);
         while self.running.may_preempt() && !self.room.has(self.held_by_running()) {
             self.preempted.0.extend(self.running.preempt());
         }
@@ -56,6 +60,9 @@ impl Endpoint {
             }
             if let Some(begun) = self.waiting.presume_first_token() {
                 self.begin(now, &begun);
+                // Where requests are rare, that was many steps ago.
+                let seconds = now.saturating_duration_since(begun.due.max(last)).as_secs_f64();
+                self.running.count(begun.ticket, (seconds / self.step_seconds().max(Self::STEP_SECONDS_MIN)) as u32);
             }
         }
     }

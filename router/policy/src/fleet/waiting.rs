@@ -31,7 +31,7 @@ pub(super) struct Prompt {
     /// [`Priors::work`](crate::Priors::work) for those.
     pub(super) work: u32,
     pub(super) prefill_seconds: f64,
-    /// Seconds of these in which its tokens are computed. The rest is a step, which it shares with other prompts.
+    /// Seconds of these for its adapter and its tokens. The rest is a step, which it shares with other prompts.
     pub(super) computing_seconds: f64,
     /// Seconds more, if the tokens that are only guessed to be cached have been evicted.
     pub(super) evicted_seconds: f64,
@@ -49,6 +49,16 @@ impl Prompt {
     /// Seconds of its prefill that are left, if its first token comes when it is due.
     fn seconds_left(&self, now: Instant) -> f64 {
         self.due.saturating_duration_since(now).as_secs_f64().min(self.prefill_seconds)
+    }
+
+    /// Seconds by which it makes a queue longer: it takes only its share of a step. Without a stream, a whole one counts,
+    /// since no first token will show when it has left the queue.
+    fn seconds_in_queue(&self) -> f64 {
+        if !self.streamed || self.computed_tokens >= WaitingPrompts::STEP_TOKENS {
+            return self.prefill_seconds;
+        }
+        let share = f64::from(self.computed_tokens) / f64::from(WaitingPrompts::STEP_TOKENS);
+        self.computing_seconds + share * (self.prefill_seconds - self.computing_seconds)
     }
 }
 
@@ -106,11 +116,11 @@ impl WaitingPrompts {
 
     /// Seconds until a request that came now would have its turn.
     pub(super) fn seconds(&self, now: Instant) -> f64 {
-        let total: f64 = self.prompts.iter().map(|prompt| prompt.prefill_seconds).sum();
         let first = self.prompts.front().map_or(0.0, |prompt| prompt.prefill_seconds);
+        let behind: f64 = self.prompts.iter().skip(1).map(Prompt::seconds_in_queue).sum();
         // At most the time of the first request: the queue of a late endpoint must not shrink just because time passes.
         let spent = now.saturating_duration_since(self.busy_since).as_secs_f64() - self.unseen_seconds;
-        (total - spent.clamp(0.0, first)).max(0.0)
+        first - spent.clamp(0.0, first) + behind
     }
 
     /// Seconds that a request that came now would wait at least. Unlike [`WaitingPrompts::seconds`], this takes

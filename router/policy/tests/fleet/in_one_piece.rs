@@ -114,6 +114,34 @@ fn prompts_that_share_a_step_form_no_queue() {
     assert_eq!(world.wait(), 0.0);
 }
 
+/// Steps take a second, and each prompt a tenth of that. Eight of them fit into a step.
+#[test]
+fn streamed_prompts_in_a_queue_share_their_steps() {
+    let priors = Priors { step_tokens: 10_000.0, prefill_tokens_per_second: 10_000.0, learn: false, ..PRIORS };
+    let mut world = World { fleet: Fleet::new(Policy::Weft, priors), ..World::new() };
+    for _ in 0..81 {
+        world.send(true);
+    }
+    assert_eq!(world.wait().round(), 11.0 + 8.0);
+}
+
+/// The endpoint computes prompts ten times as fast as is assumed.
+#[test]
+fn the_end_of_an_answer_shows_that_no_earlier_prompt_waits() {
+    let waits = |is_answered| {
+        let mut world = World::new();
+        let tenth = [(); 12].map(|()| world.send(false).0)[9];
+        world.pass(1.2);
+        if is_answered {
+            world.fleet.generated_all(world.now, tenth, 10);
+        }
+        world.fleet.ended(world.now, tenth);
+        [world.wait(), world.least_wait()].map(f64::round)
+    };
+    assert_eq!(waits(true), [2.0, 2.0]);
+    assert_eq!(waits(false), [10.0, 10.0], "a request that is refused or cancelled shows nothing");
+}
+
 /// A request with a deadline must not be refused because of answers that are being generated.
 #[test]
 fn only_streamed_answers_are_waited_for_beyond_the_predicted_time() {

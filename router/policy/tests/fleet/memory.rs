@@ -182,3 +182,21 @@ fn a_prompt_that_waits_for_other_prompts_shows_no_limit() {
     };
     assert_eq!(room_seconds_after_a_wait(of_another_router), 0.0);
 }
+
+/// Two documents take three fifths of the memory.
+#[test]
+fn a_request_costs_more_where_answers_may_outgrow_the_memory() {
+    let full_seconds = |length| {
+        let mut router = Router::new(Instant::now());
+        for _ in 0..50 {
+            let (_, ticket) = router.send(1);
+            router.fleet.generated_all(router.now, ticket, length);
+            router.fleet.ended(router.now, ticket);
+        }
+        router.send(1);
+        router.send(2);
+        router.send(2).0.full_seconds
+    };
+    let [short, long] = [20, 2_000].map(full_seconds);
+    assert!(long > short + 1.0, "{short} s, {long} s");
+}

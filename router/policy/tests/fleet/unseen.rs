@@ -56,8 +56,18 @@ fn answers_beyond_the_places_wait_and_do_not_grow() {
     assert_eq!(waiting, 2);
     assert!((9_500..10_000).contains(&tokens), "four answers have nearly 1,000 tokens: {tokens}");
     world.end_first();
-    assert_eq!(world.after(0).0, 1);
+    let (waiting, tokens) = world.after(0);
+    assert_eq!(waiting, 1);
+    assert!((7_500..8_100).contains(&tokens), "three have, and the next one has just begun: {tokens}");
     assert_eq!(World::new(candidate("e")).after(1).0, 0, "no limit is known");
+}
+
+#[test]
+fn answers_grow_while_no_request_comes() {
+    let mut world = World::new(candidate("e"));
+    world.now += Duration::from_secs(100);
+    let (_, tokens) = world.after(0);
+    assert!((11_500..12_000).contains(&tokens), "six answers have nearly 1,000 tokens: {tokens}");
 }
 
 #[test]
