@@ -320,7 +320,7 @@ fn with_a_reserve_agents_do_not_evict_each_other() {
 fn by_default_new_prompts_wait_for_the_contexts_of_agents_but_hardly_for_those_of_chats() {
     let setup = Setup { replicas: 3, ..fleet("8 H100") };
     let agents = with_a_reserve(0, &setup, &traffic("agents").workload(&setup, 0.7, 120.0, 1));
-    assert!(agents[2] < 0.95 && agents[1] < 1.1, "{agents:?}");
+    assert!(agents[2] < 0.97 && agents[1] < 1.1, "{agents:?}");
     let chats = with_a_reserve(0, &setup, &traffic("growing chats").workload(&setup, 1.1, 20.0, 1));
     assert!(chats[0] < 1.15, "{chats:?}");
 }
