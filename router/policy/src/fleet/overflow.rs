@@ -1,21 +1,10 @@
-//! The risk that answers outgrow a KV memory.
+//! The risk that answers outgrow a KV memory whose size is unknown.
 //!
 //! A prompt that does not fit waits, which shows the limit at once. But long answers fill the memory long after they were
 //! routed, and then the engine begins nothing until some have ended. That happens first where most is held, so the more of
 //! the memory answers take, the more evenly it is filled.
 
 use super::decide::Snapshot;
-
-/// Expected wait for a memory of which `free_tokens` are left beside so many `answers`, relative to the duration of one.
-///
-/// Answers end and begin by chance, and each may be about its mean `length` longer or shorter. So the tokens that they
-/// hold scatter by that length times the root of their number.
-pub(super) fn wait_for_known(memory_tokens: f64, free_tokens: f64, answers: f64, length: f64) -> f64 {
-    let deviation = (answers.sqrt() * length).max(1.0);
-    // Close to the mean excess of a normal distribution over a bound, for up to two standard deviations.
-    let excess_tokens = 0.4 * deviation * (-1.7 * free_tokens.max(0.0) / deviation).exp();
-    excess_tokens / memory_tokens
-}
 
 /// KV memory that the requests at an endpoint take, in tokens.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,7 +15,7 @@ pub(super) struct Taken {
 }
 
 impl Taken {
-    /// Expected wait for a memory of unknown size, beyond that at an endpoint with the `mean` tokens, relative to the duration of an answer.
+    /// Expected wait for memory, beyond that at an endpoint with the `mean` tokens, relative to the duration of an answer.
     /// `most`: tokens that are known to fit.
     fn wait(self, mean: f64, most: f64) -> f64 {
         /// Assumed to fit in any case: a few answers at an idle fleet are no risk.

@@ -5,7 +5,6 @@
 //! [seen](super::seen) from first tokens.
 
 use super::held::Held;
-use super::overflow;
 use super::seen::Seen;
 use crate::score::{Crowding, Scarce};
 
@@ -81,7 +80,7 @@ impl Room {
         let fill = (held.tokens + (others - running) * length) / limits.tokens;
         // In a long queue, the answers ahead of it grow to their whole length before it has its turn.
         let answers = (ends / running.max(others - ends)).max(fill - 1.0);
-        let unseen_answers = overflow::wait_for_known(limits.tokens, limits.tokens - held.tokens, others, length);
+        let unseen_answers = outgrown_wait(limits.tokens, limits.tokens - held.tokens, others, length);
         let added = added_tokens / limits.tokens;
         let may_block = for_a_place > 0.0 || fill > 0.95;
         let scarce = if running / limits.requests > memory_used {
@@ -107,6 +106,17 @@ impl Room {
         // Tokens that are requested again were usually used recently, and are not the first to be evicted.
         (waiting_tokens / cache_tokens).powi(2).min(1.0)
     }
+}
+
+/// Expected wait for a memory of which `free_tokens` are left beside so many `answers`, relative to the duration of one.
+///
+/// Answers end and begin by chance, and each may be about its mean `length` longer or shorter. So the tokens that they
+/// hold scatter by that length times the root of their number.
+fn outgrown_wait(memory_tokens: f64, free_tokens: f64, answers: f64, length: f64) -> f64 {
+    let deviation = (answers.sqrt() * length).max(1.0);
+    // Close to the mean excess of a normal distribution over a bound, for up to two standard deviations.
+    let excess_tokens = 0.4 * deviation * (-1.7 * free_tokens.max(0.0) / deviation).exp();
+    excess_tokens / memory_tokens
 }
 
 #[cfg(test)]
