@@ -302,7 +302,7 @@ async fn a_tool_is_called_only_if_the_chat_has_it() {
         engine.post("/v1/chat/completions", &chat).await
     };
     for (tools, choice, reason) in [
-        (Value::Null, json!("auto"), "needs tools"),
+        (json!([]), json!("required"), "needs tools"),
         (Value::Null, tool("bash"), "needs tools"),
         (json!([tool("edit")]), tool("bash"), "not among the tools"),
         (json!([tool("bash")]), json!("any"), "expected none, auto, required"),
@@ -313,7 +313,8 @@ async fn a_tool_is_called_only_if_the_chat_has_it() {
     }
     for (tools, choice, finish) in [
         (Value::Null, json!("none"), "length"),
-        (json!([tool("bash")]), json!("auto"), "length"),
+        (Value::Null, json!("auto"), "length"),
+        (json!([tool("bash")]), json!("required"), "length"),
         (json!([tool("edit"), tool("bash")]), tool("bash"), "tool_calls"),
     ] {
         let (_, answer) = answer(tools, choice).await;

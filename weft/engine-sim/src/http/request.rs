@@ -106,7 +106,8 @@ pub(crate) fn parse(kind: Kind, bytes: &[u8], files: &ModelFiles, served: &[Stri
         return Err(Refused::bad_request("max_tokens must be at least 1".to_owned()));
     }
     let choice = body.tool_choice.filter(|_| kind == Kind::Chat);
-    let tool = tools::called(choice, body.tools.as_deref()).map_err(|why| Refused::bad_request(why.to_owned()))?;
+    let tool =
+        tools::called(choice, &body.tools.unwrap_or_default()).map_err(|why| Refused::bad_request(why.to_owned()))?;
     let prompt = match kind {
         Kind::Chat => files.chat_prompt(bytes)?,
         Kind::Completion => files.completion_prompt(bytes)?,

@@ -1,4 +1,4 @@
-//! Which tool an answer calls. Choices that vLLM refuses are refused (`ChatCompletionRequest.check_tool_usage`).
+//! Which tool an answer calls. Choices that vLLM 0.35.0 refuses are refused (`ChatCompletionRequest.check_tool_usage`).
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -27,14 +27,14 @@ pub(super) enum Mode {
 }
 
 /// The name of the tool that the answer has to call, or the reason why the `choice` is invalid.
-pub(super) fn called(choice: Option<Tool>, tools: Option<&[Tool]>) -> Result<Option<String>, &'static str> {
+pub(super) fn called(choice: Option<Tool>, tools: &[Tool]) -> Result<Option<String>, &'static str> {
     match (choice, tools) {
-        (None | Some(Tool::Mode(Mode::None)), _) | (Some(Tool::Mode(_)), Some(_)) => Ok(None),
+        (None | Some(Tool::Mode(Mode::None | Mode::Auto)), _) | (Some(Tool::Mode(Mode::Required)), [_, ..]) => Ok(None),
         (Some(Tool::Other(_)), _) => {
             Err("invalid tool_choice: expected none, auto, required, or a function with a name")
         }
-        (Some(_), None) => Err("tool_choice needs tools: add these, or leave it out"),
-        (Some(Tool::Function { function: chosen }), Some(tools)) => {
+        (Some(_), []) => Err("tool_choice needs tools: add these, or leave it out"),
+        (Some(Tool::Function { function: chosen }), _) => {
             let is_chosen = |tool: &Tool| matches!(tool, Tool::Function { function } if function.name == chosen.name);
             let is_listed = tools.iter().any(is_chosen);
             is_listed
