@@ -3,7 +3,6 @@
 //! [`Fleet::decide`] books a request at an endpoint. The caller then reports the request's first token, how many tokens
 //! its answer has, and its end. The fleet learns from all of them.
 
-mod arrivals;
 mod cache_size;
 mod decide;
 mod endpoint;

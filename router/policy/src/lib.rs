@@ -36,7 +36,7 @@
 //!   would gather where few requests run, and wait there for memory.
 //! - For each request that waits at k, two more are likely to wait behind this one: queues that have formed grow. *Those
 //!   that wait* are counted by the time that their prompts take, so a queue of a few long prompts counts like one of many
-//!   short ones. If k gets several requests in each step, those of the last few steps count at least.
+//!   short ones.
 //! - The weights were chosen in the simulator. `weft bench fleet --random` checks them on other fleets.
 //! - Of what is not in device memory, k computes, loads from its node or fetches from a peer whatever costs least.
 //! - Device memory counts as it will be when the request has its turn. The requests ahead of it, also those of other

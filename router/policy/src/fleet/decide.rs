@@ -49,8 +49,6 @@ pub(super) struct Snapshot<'c, 'a> {
     pub(super) waiting: u32,
     /// Seconds until their prompts are computed.
     prompt_seconds: f64,
-    /// Requests that count as waiting in any case, because they were sent lately.
-    burst: f64,
     /// Tokens of context that run there.
     context_tokens: f64,
     /// Seconds that are left of the step that is under way.
@@ -148,8 +146,7 @@ impl Fleet {
                 holders.push(Holders::new(nodes, |node| self.links.sends_in(now, node)));
                 holders.len() - 1
             });
-            let waiting = snapshot.burst.max(waiting_per_second * snapshot.prompt_seconds);
-            self.consider(now, &outlook, snapshot, &holders[place], waiting, near)
+            self.consider(now, &outlook, snapshot, &holders[place], waiting_per_second * snapshot.prompt_seconds, near)
         };
         let considered = snapshots.iter().map(consider).collect();
         Weighed { snapshots, considered, outlook }
@@ -215,7 +212,6 @@ impl Fleet {
             waiting: endpoint.waiting.count().saturating_add(others.waiting),
             context_tokens: endpoint.context_tokens(ask.tokens.into()),
             prompt_seconds,
-            burst: endpoint.burst(now),
             step_seconds: endpoint.rest_of_step(now),
             has_answered: endpoint.stepped.is_some(),
             others_wait: others.waiting > 0,

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use super::arrivals::Arrivals;
 use super::cache_size::CacheSize;
 use super::freed::Freed;
 use super::held::Held;
@@ -36,7 +35,6 @@ pub(super) struct Endpoint {
     pub(super) stepped: Option<Instant>,
     pub(super) in_flight: u32,
     pub(super) waiting: WaitingPrompts,
-    arrivals: Arrivals,
     pub(super) running: Running,
     pub(super) preempted: Preempted,
     /// When it was last [presumed](Endpoint::presume) which answers run.
@@ -82,7 +80,6 @@ impl Endpoint {
             stepped: None,
             in_flight: 0,
             waiting: WaitingPrompts::new(now),
-            arrivals: Arrivals::new(now),
             running: Running::new(now),
             preempted: Preempted::default(),
             presumed: now,
@@ -165,11 +162,6 @@ impl Endpoint {
         self.step.seconds(self.context_tokens(0.0))
     }
 
-    /// Requests that count as waiting in any case, because it was sent several in each of its last steps.
-    pub(super) fn burst(&self, now: Instant) -> f64 {
-        self.arrivals.waiting(now, self.step_seconds())
-    }
-
     /// Seconds that are left of the step that is under way: half of it, unless it was seen to begin.
     pub(super) fn rest_of_step(&self, now: Instant) -> f64 {
         if self.in_flight == 0 && self.others.in_flight == 0 {
@@ -235,7 +227,6 @@ impl Endpoint {
         }
         self.last = Some(ticket);
         self.in_flight += 1;
-        self.arrivals.add(now, self.step_seconds());
         let own_tokens = self.prefixes.add(ticket, ask);
         let Terms { computed_tokens, prefill_seconds, fetch_seconds, .. } = *terms;
         let due = Duration::from_secs_f64(self.waiting.least_seconds(now).max(fetch_seconds) + prefill_seconds);
@@ -316,7 +307,6 @@ impl Endpoint {
             // What running answers have generated is allocated when they end.
             self.freed.add(&prompt, tokens, self.held().tokens - self.running.generated());
         }
-        self.arrivals.limit(self.in_flight);
         self.presume(now);
     }
 
