@@ -186,8 +186,6 @@ impl Rate {
         if tokens < Self::TOKENS_MIN {
             return;
         }
-        // Slow observations are not limited. If a request waited for memory, the low rate is all that keeps further
-        // requests away.
         let seconds = took.as_secs_f64().max(self.seconds_for(tokens) / Self::SPEEDUP_MAX);
         self.tokens = self.tokens * Self::KEPT + f64::from(tokens);
         self.seconds = self.seconds * Self::KEPT + seconds;

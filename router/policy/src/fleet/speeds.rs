@@ -59,7 +59,8 @@ impl Endpoint {
                 // Its own step, and on average half of one that was under way.
                 let steps = if routed.alone && routed.beside_others { 1.5 } else { 1.0 };
                 let work = computed.map(|tokens| priors.work(routed.tokens, tokens));
-                self.learn_computing(work, beyond(took, steps * self.step_seconds()));
+                let took = beyond(took, steps * self.step_seconds());
+                self.learn_computing(work, if routed.beside_others { self.credible(took, work[1]) } else { took });
             }
             // A load behind a queue is hidden by the wait, and loads from two sources cannot be told apart. Others may
             // overtake a request while it loads, so the time since its routing counts.
@@ -71,6 +72,14 @@ impl Endpoint {
             }
             _ => {}
         }
+    }
+
+    /// The time that so much work `took` beside other requests, as far as it counts. It may have been a wait at a limit that
+    /// is not known yet. If that counted as computing, the next wait would not seem late, and the limit would stay unknown.
+    fn credible(&self, took: Duration, work: u32) -> Duration {
+        /// Most by which a prompt counts as slower than predicted. An endpoint that is slower shows it with several.
+        const SLOWDOWN_MAX: f64 = 3.0;
+        Duration::try_from_secs_f64(SLOWDOWN_MAX * self.prefill.seconds_for(work)).map_or(took, |most| took.min(most))
     }
 
     /// Learns from a prompt whose [work](Priors::work) was between `least` and `most`. If the time that it `took` is

@@ -44,6 +44,14 @@ fn a_prefix_that_is_in_use_was_not_computed() {
     assert!((0.9..1.1).contains(&learnt), "{learnt}");
 }
 
+/// One in ten waits for a minute, until an answer has ended and left its memory.
+#[test]
+fn a_wait_for_room_does_not_count_as_computing() {
+    let steps: Vec<_> = [1.5; 9].into_iter().chain([600.0]).collect();
+    let learnt = learnt(500, &steps, true);
+    assert!((0.6..1.0).contains(&learnt), "{learnt}");
+}
+
 #[test]
 fn less_than_a_step_of_computing_shows_nothing_unless_it_takes_many_steps() {
     let [early, late] = [1.0, 10.0].map(|steps| learnt(150, &[steps], true));
