@@ -17,33 +17,43 @@ pub(crate) struct Popular {
 #[derive(Clone, Copy, Debug)]
 struct Uses {
     prefix: u64,
-    count: f64,
+    /// Their number in the last moments.
+    lately: f64,
+    /// Their number over a long time.
+    long: f64,
     at: Instant,
 }
 
 impl Popular {
     const PLACES: usize = 1024;
-    /// Time after which a use counts for a third.
-    const SECONDS: f64 = 30.0;
-    /// Most requests that are expected for each use: so those of the next half hour.
+    /// Times after which a use counts for a third, in [`Uses::lately`] and in [`Uses::long`].
+    const LATELY_SECONDS: f64 = 30.0;
+    const LONG_SECONDS: f64 = 1800.0;
+    /// Most requests that are expected for each recent use: so those of the next half hour.
     const FOLLOWERS_MAX: f64 = 64.0;
+    /// Most uses that count over a long time. Prefixes that are used more often have enough recent ones.
+    const LONG_MAX: f64 = 512.0;
 
     /// Counts a prompt that has so many leading tokens in common with a request in flight.
     pub(crate) fn add(&mut self, now: Instant, prompt: &Beginning, tokens: u32) {
         let Some(prefix) = prompt.prefix(tokens) else { return };
-        self.places[place(prefix)] = Some(Uses { prefix, count: self.count(now, prefix) + 1.0, at: now });
+        let [lately, long] = self.uses(now, prefix).map(|uses| uses + 1.0);
+        self.places[place(prefix)] = Some(Uses { prefix, lately, long: long.min(Self::LONG_MAX), at: now });
     }
 
     /// Requests that are still expected with that prefix. The more often it was used, the longer it is likely to be: a few
-    /// uses may be those of one session, while a system prompt stays for days.
+    /// uses may be those of one session, while a system prompt stays for days. If requests are rare, only a long time
+    /// shows that.
     pub(crate) fn followers(&self, now: Instant, prompt: &Beginning, tokens: u32) -> f64 {
-        let uses = prompt.prefix(tokens).map_or(0.0, |prefix| self.count(now, prefix));
-        uses * (uses / 2.0).min(Self::FOLLOWERS_MAX)
+        let [lately, long] = prompt.prefix(tokens).map_or([0.0; 2], |prefix| self.uses(now, prefix));
+        (lately * (lately / 2.0).min(Self::FOLLOWERS_MAX)).max(long.powi(2) / Self::FOLLOWERS_MAX)
     }
 
-    fn count(&self, now: Instant, prefix: u64) -> f64 {
-        let Some(uses) = self.places[place(prefix)].filter(|uses| uses.prefix == prefix) else { return 0.0 };
-        uses.count * (-now.saturating_duration_since(uses.at).as_secs_f64() / Self::SECONDS).exp()
+    /// [`Uses::lately`] and [`Uses::long`], as of now.
+    fn uses(&self, now: Instant, prefix: u64) -> [f64; 2] {
+        let Some(uses) = self.places[place(prefix)].filter(|uses| uses.prefix == prefix) else { return [0.0; 2] };
+        let seconds = now.saturating_duration_since(uses.at).as_secs_f64();
+        [uses.lately * (-seconds / Self::LATELY_SECONDS).exp(), uses.long * (-seconds / Self::LONG_SECONDS).exp()]
     }
 }
 
@@ -87,13 +97,14 @@ mod tests {
         let mut popular = Popular::default();
         let mut now = Instant::now();
         assert_eq!(popular.followers(now, &prompt(7, 4), 128), 0.0);
-        for last in 0..1_000 {
+        for last in 0..150 {
             now += Duration::from_secs(1);
             popular.add(now, &prompt(7, last), 128);
         }
         let followers = |now, space, tokens| popular.followers(now, &prompt(space, 4), tokens).round();
-        assert_eq!([0, 64, 128, 192, 9999].map(|tokens| followers(now, 7, tokens)), [0.0, 0.0, 465.0, 0.0, 0.0]);
+        assert_eq!([0, 64, 128, 192, 9999].map(|tokens| followers(now, 7, tokens)), [0.0, 0.0, 459.0, 0.0, 0.0]);
         assert_eq!(followers(now, 8, 128), 0.0, "that is another tenant's");
-        assert_eq!(followers(now + Duration::from_secs(600), 7, 128), 0.0, "it is no longer in use");
+        assert_eq!(followers(now + Duration::from_secs(600), 7, 128), 166.0, "it may be rarely used");
+        assert_eq!(followers(now + Duration::from_secs(7_200), 7, 128), 0.0, "it is no longer in use");
     }
 }

@@ -1,0 +1,31 @@
+//! Random fleets that have shown where weft's policy has to differ from a simpler one.
+
+#![expect(clippy::unwrap_used, reason = "a panic shows where a test failed")]
+
+use weft_route_sim::{RandomFleet, rule, simulate};
+
+/// The four waiting times under weft's policy over several seeds, divided by those under another rule.
+fn beside(other: &str, number: u64, span_s: f64, seeds: u64) -> [f64; 4] {
+    let RandomFleet { setup, traffic, load, .. } = RandomFleet::numbered(number);
+    let workloads: Vec<_> = (0..seeds).map(|seed| traffic.workload(&setup, load, span_s, seed)).collect();
+    let [ours, theirs] = ["weft", other].map(|name| {
+        let run = |workload| simulate(&setup, workload, &mut *rule(name, &setup, workload).unwrap(), 1).unwrap();
+        workloads.iter().map(|workload| run(workload).waits_s()).collect::<Vec<_>>()
+    });
+    let sum = |runs: &[[f64; 4]], figure: usize| runs.iter().map(|waits| waits[figure]).sum::<f64>();
+    std::array::from_fn(|figure| sum(&ours, figure) / sum(&theirs, figure))
+}
+
+/// Each engine gets several prompts in a step, and one in ten is long.
+#[test]
+fn short_prompts_are_not_sent_behind_long_ones() {
+    let [_, late, ..] = beside("gie", 652, 40.0, 1);
+    assert!(late < 1.0, "{late}");
+}
+
+/// A request comes every four seconds, for hours. It takes hundreds of them to make up for computing the system prompt.
+#[test]
+fn in_time_idle_engines_get_a_long_system_prompt_that_is_rarely_used() {
+    let [first, _, last, _] = beside("least-requests", 764, 10_000.0, 1);
+    assert!(first < 1.05 && last < 1.03, "{first} {last}");
+}
