@@ -14,6 +14,7 @@
 //! prefill(k) = a step + adapter(k) + time to compute the new tokens
 //! answer(k)  = length · (empty step + time to read a token · (context that runs at k + prompt))
 //! others(k)  = (requests beside it at k + 1 + 2 · 8 · those that wait) · prefill(k)
+//!              + knock-on · time to compute the new tokens
 //!              + requests at k · length · time to read a token · prompt
 //! full(k)    = 2 · haste · room(k) + displaces(k) · time to compute the new tokens
 //!              + (8 + 3 · haste) · expected wait at a limit of k that is unknown, or that its answers may outgrow
@@ -37,6 +38,9 @@
 //! - For each request that waits at k, two more are likely to wait behind this one: queues that have formed grow. *Those
 //!   that wait* are counted by the time that their prompts take, so a queue of a few long prompts counts like one of many
 //!   short ones.
+//! - An answer that is delayed runs beside later ones, and delays them in turn. *Knock-on* is the mean number of requests at an
+//!   endpoint, times the mean time of a step for the context, divided by that of an empty one (at most 4). So the busier the
+//!   fleet, the less do sessions move for a short wait.
 //! - The weights were chosen in the simulator. `weft bench fleet --random` checks them on other fleets.
 //! - Of what is not in device memory, k computes, loads from its node or fetches from a peer whatever costs least.
 //! - Device memory counts as it will be when the request has its turn. The requests ahead of it, also those of other

@@ -25,6 +25,8 @@ pub(crate) struct Outlook {
     pub(crate) places_taken: f64,
     /// Share of their time in which the endpoints compute contexts that were evicted soon after their last use.
     pub(crate) wasted: f64,
+    /// Seconds that all wait for each one of computing, because the answers that it delays run beside later ones.
+    pub(crate) knock_on: f64,
 }
 
 /// What determines the cost of a request at an endpoint, apart from the request itself.
@@ -135,8 +137,8 @@ pub(crate) fn score(outlook: &Outlook, standing: &Standing, priors: &Priors) -> 
 }
 
 fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors) -> Terms {
-    let Outlook { tokens, length, haste, prefix_tokens, followers, spared, most_in_flight, places_taken, wasted } =
-        *outlook;
+    let Outlook { tokens, length, haste, prefix_tokens, followers, spared, .. } = *outlook;
+    let Outlook { most_in_flight, places_taken, wasted, knock_on, .. } = *outlook;
     let Standing { overlap, rates, step, in_flight, context_tokens, crowding, adapter_seconds, links, .. } = standing;
     // The last token is always computed, even if it is cached.
     let device = overlap.device_tokens.min(tokens.saturating_sub(1));
@@ -168,7 +170,8 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     // One more request is counted for those that come while the prompt is computed.
     let delayed = beside + 1.0 + BEHIND * FIRST_TOKEN * standing.waiting;
     // Steps take longer for all others, because they read its context, too.
-    let others_seconds = delayed * prefill_seconds + in_flight * length * step.each * f64::from(tokens);
+    let reading_seconds = in_flight * length * step.each * f64::from(tokens);
+    let others_seconds = delayed * prefill_seconds + knock_on * computing_seconds + reading_seconds;
     // Engines begin requests in order, so those behind it wait for room, too.
     let behind_seconds = BEHIND * haste * room_seconds;
     let first_weight = FIRST_TOKEN + haste;
@@ -192,7 +195,8 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let followers = followers * (1.0 - crowding.fill).max(0.0).powi(3);
     let prefix_seconds = rates.prefill.seconds_for(priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached)));
     let spared_seconds = if *in_flight == 0.0 { spared * length * step.each * f64::from(prefix_tokens) } else { 0.0 };
-    let shared_seconds = followers / (followers + 1.0) * (first_weight + delayed) * prefix_seconds + spared_seconds;
+    let prefix_cost = (first_weight + delayed + knock_on) * prefix_seconds;
+    let shared_seconds = followers / (followers + 1.0) * prefix_cost + spared_seconds;
     let copies_seconds = standing.copies * rates.prefill.seconds_for(overlap.copied_tokens());
     let first_seconds = first_weight * (wait_seconds.max(fetch_seconds) + prefill_seconds);
     Terms {
@@ -251,6 +255,7 @@ mod tests {
         most_in_flight: 0.0,
         places_taken: 0.0,
         wasted: 0.0,
+        knock_on: 0.0,
     };
 
     /// Loads begin at once, and all tokens of a prompt take equally long.

@@ -29,3 +29,10 @@ fn in_time_idle_engines_get_a_long_system_prompt_that_is_rarely_used() {
     let [first, _, last, _] = beside("least-requests", 764, 10_000.0, 1);
     assert!(first < 1.05 && last < 1.03, "{first} {last}");
 }
+
+/// Most of each step is for the context that runs, so each token that is computed again makes many answers longer.
+#[test]
+fn at_busy_engines_sessions_do_not_move_for_a_short_wait() {
+    let [first, _, last, _] = beside("sglang", 790, 60.0, 1);
+    assert!(first < 1.0 && last < 1.04, "{first} {last}");
+}

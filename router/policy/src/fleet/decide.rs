@@ -189,6 +189,7 @@ impl Fleet {
             most_in_flight: most_in_flight.into(),
             places_taken,
             wasted,
+            knock_on: knock_on(snapshots),
         }
     }
 
@@ -396,6 +397,16 @@ pub(super) fn answering<'c, 'a>(candidates: &'c [Candidate<'a>]) -> impl Iterato
 
 pub(super) fn mean_in_flight(snapshots: &[Snapshot<'_, '_>]) -> f64 {
     snapshots.iter().map(|snapshot| f64::from(snapshot.in_flight)).sum::<f64>() / snapshots.len() as f64
+}
+
+/// [`Outlook::knock_on`]. Answers that last longer add to the context that later steps read, which delays further ones. If a
+/// share s of a step is the context's, these delays add up to s / (1 - s) of the first.
+fn knock_on(snapshots: &[Snapshot<'_, '_>]) -> f64 {
+    /// Near s = 1, a small error of the learnt step would be a large one here.
+    const FACTOR_MAX: f64 = 4.0;
+    let factor = |one: &Snapshot<'_, '_>| one.step.each * one.context_tokens / one.step.empty.max(f64::MIN_POSITIVE);
+    let factor = snapshots.iter().map(factor).sum::<f64>() / snapshots.len() as f64;
+    mean_in_flight(snapshots) * factor.min(FACTOR_MAX)
 }
 
 /// Requests that wait at all endpoints, for each second that their prompts take.
