@@ -59,8 +59,7 @@ impl Endpoint {
                 // Its own step, and on average half of one that was under way.
                 let steps = if routed.alone && routed.beside_others { 1.5 } else { 1.0 };
                 let work = computed.map(|tokens| priors.work(routed.tokens, tokens));
-                let took = beyond(took, steps * self.step_seconds());
-                self.learn_computing(work, if routed.beside_others { self.credible(took, work[1]) } else { took });
+                self.learn_computing(work, beyond(took, steps * self.step_seconds()), routed.beside_others);
             }
             // A load behind a queue is hidden by the wait, and loads from two sources cannot be told apart. Others may
             // overtake a request while it loads, so the time since its routing counts.
@@ -74,17 +73,9 @@ impl Endpoint {
         }
     }
 
-    /// The time that so much work `took` beside other requests, as far as it counts. It may have been a wait at a limit that
-    /// is not known yet. If that counted as computing, the next wait would not seem late, and the limit would stay unknown.
-    fn credible(&self, took: Duration, work: u32) -> Duration {
-        /// Most by which a prompt counts as slower than predicted. An endpoint that is slower shows it with several.
-        const SLOWDOWN_MAX: f64 = 3.0;
-        Duration::try_from_secs_f64(SLOWDOWN_MAX * self.prefill.seconds_for(work)).map_or(took, |most| took.min(most))
-    }
-
     /// Learns from a prompt whose [work](Priors::work) was between `least` and `most`. If the time that it `took` is
     /// consistent with the current rate, nothing changes.
-    fn learn_computing(&mut self, [least, most]: [u32; 2], took: Duration) {
+    fn learn_computing(&mut self, [least, most]: [u32; 2], took: Duration, beside_others: bool) {
         let seconds = took.as_secs_f64();
         let work = match [least, most].map(|work| self.rates.prefill.seconds_for(work)) {
             [soonest, _] if seconds <= soonest => least,
@@ -94,8 +85,19 @@ impl Endpoint {
         // When a first token comes depends on the steps around it, which would drown less than a step of computing.
         let step = self.step_seconds();
         if self.prefill.seconds_for(work) >= step || seconds > Self::LATE_STEPS * step {
-            self.rates.prefill.observe(work, took);
+            self.rates.prefill.observe(work, if beside_others { self.credible(took, work) } else { took });
         }
+    }
+
+    /// The time that so much work `took` beside other requests, as far as it counts. It may have been a wait at a limit that
+    /// is not known yet. If that counted as computing, the next wait would not seem late, and the limit would stay unknown.
+    fn credible(&self, took: Duration, work: u32) -> Duration {
+        /// Most by which a prompt counts as slower than predicted. An endpoint that is slower shows it with several.
+        const SLOWDOWN_MAX: f64 = 3.0;
+        /// So many seconds count in any case: a wait for room lasts longer, and a prompt of another router about as long.
+        const SECONDS_MIN: f64 = 0.25;
+        let most = (SLOWDOWN_MAX * self.prefill.seconds_for(work)).max(SECONDS_MIN);
+        Duration::try_from_secs_f64(most).map_or(took, |most| took.min(most))
     }
 }
 
