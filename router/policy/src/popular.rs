@@ -28,11 +28,14 @@ impl Popular {
     const PLACES: usize = 1024;
     /// Times after which a use counts for a third, in [`Uses::lately`] and in [`Uses::long`].
     const LATELY_SECONDS: f64 = 30.0;
-    const LONG_SECONDS: f64 = 1800.0;
+    const LONG_SECONDS: f64 = 7200.0;
     /// Most requests that are expected for each recent use: so those of the next half hour.
     const FOLLOWERS_MAX: f64 = 64.0;
-    /// Most uses that count over a long time. Prefixes that are used more often have enough recent ones.
-    const LONG_MAX: f64 = 512.0;
+    /// Uses over a long time after which as many more are expected. Chosen in the simulator: with fewer, endpoints compute
+    /// a prefix long before that pays.
+    const ESTABLISHED: f64 = 256.0;
+    /// Most of these that count. Prefixes that are used more often have enough recent uses.
+    const LONG_MAX: f64 = 1024.0;
 
     /// Counts a prompt that has so many leading tokens in common with a request in flight.
     pub(crate) fn add(&mut self, now: Instant, prompt: &Beginning, tokens: u32) {
@@ -46,7 +49,7 @@ impl Popular {
     /// shows that.
     pub(crate) fn followers(&self, now: Instant, prompt: &Beginning, tokens: u32) -> f64 {
         let [lately, long] = prompt.prefix(tokens).map_or([0.0; 2], |prefix| self.uses(now, prefix));
-        (lately * (lately / 2.0).min(Self::FOLLOWERS_MAX)).max(long.powi(2) / Self::FOLLOWERS_MAX)
+        (lately * (lately / 2.0).min(Self::FOLLOWERS_MAX)).max(long.powi(2) / Self::ESTABLISHED)
     }
 
     /// [`Uses::lately`] and [`Uses::long`], as of now.
@@ -104,7 +107,7 @@ mod tests {
         let followers = |now, space, tokens| popular.followers(now, &prompt(space, 4), tokens).round();
         assert_eq!([0, 64, 128, 192, 9999].map(|tokens| followers(now, 7, tokens)), [0.0, 0.0, 459.0, 0.0, 0.0]);
         assert_eq!(followers(now, 8, 128), 0.0, "that is another tenant's");
-        assert_eq!(followers(now + Duration::from_secs(600), 7, 128), 166.0, "it may be rarely used");
-        assert_eq!(followers(now + Duration::from_secs(7_200), 7, 128), 0.0, "it is no longer in use");
+        assert_eq!(followers(now + Duration::from_secs(600), 7, 128), 73.0, "it may be rarely used");
+        assert_eq!(followers(now + Duration::from_secs(86_400), 7, 128), 0.0, "it is no longer in use");
     }
 }
