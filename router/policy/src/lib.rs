@@ -14,7 +14,7 @@
 //! prefill(k) = a step + adapter(k) + time to compute the new tokens
 //! answer(k)  = length · (empty step + time to read a token · (context that runs at k + prompt))
 //! others(k)  = (requests beside it at k + 1 + 2 · 8 · those that wait) · prefill(k)
-//!              + knock-on · time to compute the new tokens
+//!              + knock-on · mean time of all endpoints to compute the new tokens
 //!              + requests at k · length · time to read a token · prompt
 //! full(k)    = 2 · haste · room(k) + displaces(k) · time to compute the new tokens
 //!              + (8 + 3 · haste) · expected wait at a limit of k that is unknown, or that its answers may outgrow

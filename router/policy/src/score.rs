@@ -25,7 +25,7 @@ pub(crate) struct Outlook {
     pub(crate) places_taken: f64,
     /// Share of their time in which the endpoints compute contexts that were evicted soon after their last use.
     pub(crate) wasted: f64,
-    /// Seconds that all wait for each one of computing, because the answers that it delays run beside later ones.
+    /// Seconds that all wait for each token of [work](Priors::work), because the answers that it delays run beside later ones.
     pub(crate) knock_on: f64,
 }
 
@@ -157,7 +157,8 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let computed_tokens = tokens.saturating_sub(cached).max(1);
     // The two loads use different links, so they run at the same time.
     let fetch_seconds = load(local_tokens, 0.0, &rates.local).max(load(peer_tokens, *links, &rates.peer));
-    let computing_seconds = rates.prefill.seconds_for(priors.work(tokens, computed_tokens));
+    let work = priors.work(tokens, computed_tokens);
+    let computing_seconds = rates.prefill.seconds_for(work);
     // The prompt is computed in a step, which takes its time in any case.
     let prefill_seconds = step.seconds(*context_tokens) + adapter_seconds + computing_seconds;
     let room_seconds = crowding.answers * length * step.seconds(*context_tokens);
@@ -171,7 +172,7 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let delayed = beside + 1.0 + BEHIND * FIRST_TOKEN * standing.waiting;
     // Steps take longer for all others, because they read its context, too.
     let reading_seconds = in_flight * length * step.each * f64::from(tokens);
-    let others_seconds = delayed * prefill_seconds + knock_on * computing_seconds + reading_seconds;
+    let others_seconds = delayed * prefill_seconds + knock_on * f64::from(work) + reading_seconds;
     // Engines begin requests in order, so those behind it wait for room, too.
     let behind_seconds = BEHIND * haste * room_seconds;
     let first_weight = FIRST_TOKEN + haste;
@@ -193,9 +194,10 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
         behind_seconds + (first_weight + BEHIND * haste) * unseen_seconds + evicts_seconds + twice_seconds;
     // Where memory is short, the prefix may be gone before its followers come.
     let followers = followers * (1.0 - crowding.fill).max(0.0).powi(3);
-    let prefix_seconds = rates.prefill.seconds_for(priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached)));
+    let prefix_work = priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached));
     let spared_seconds = if *in_flight == 0.0 { spared * length * step.each * f64::from(prefix_tokens) } else { 0.0 };
-    let prefix_cost = (first_weight + delayed + knock_on) * prefix_seconds;
+    let prefix_cost =
+        (first_weight + delayed) * rates.prefill.seconds_for(prefix_work) + knock_on * f64::from(prefix_work);
     let shared_seconds = followers / (followers + 1.0) * prefix_cost + spared_seconds;
     let copies_seconds = standing.copies * rates.prefill.seconds_for(overlap.copied_tokens());
     let first_seconds = first_weight * (wait_seconds.max(fetch_seconds) + prefill_seconds);

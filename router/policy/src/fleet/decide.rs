@@ -399,6 +399,11 @@ pub(super) fn mean_in_flight(snapshots: &[Snapshot<'_, '_>]) -> f64 {
     snapshots.iter().map(|snapshot| f64::from(snapshot.in_flight)).sum::<f64>() / snapshots.len() as f64
 }
 
+/// Speed at which these endpoints together compute prompts.
+pub(super) fn tokens_per_second(snapshots: &[Snapshot<'_, '_>]) -> f64 {
+    snapshots.iter().map(|snapshot| snapshot.rates.prefill.tokens_per_second()).sum()
+}
+
 /// [`Outlook::knock_on`]. Answers that last longer add to the context that later steps read, which delays further ones. If a
 /// share s of a step is the context's, these delays add up to s / (1 - s) of the first.
 fn knock_on(snapshots: &[Snapshot<'_, '_>]) -> f64 {
@@ -406,7 +411,9 @@ fn knock_on(snapshots: &[Snapshot<'_, '_>]) -> f64 {
     const FACTOR_MAX: f64 = 4.0;
     let factor = |one: &Snapshot<'_, '_>| one.step.each * one.context_tokens / one.step.empty.max(f64::MIN_POSITIVE);
     let factor = snapshots.iter().map(factor).sum::<f64>() / snapshots.len() as f64;
-    mean_in_flight(snapshots) * factor.min(FACTOR_MAX)
+    let in_flight: f64 = snapshots.iter().map(|snapshot| f64::from(snapshot.in_flight)).sum();
+    // By each endpoint's own speed, prompts would gather at one that happens to look fast.
+    in_flight * factor.min(FACTOR_MAX) / tokens_per_second(snapshots)
 }
 
 /// Requests that wait at all endpoints, for each second that their prompts take.
