@@ -27,8 +27,8 @@ pub struct AdmissionConfig {
     /// that has room first (docs/overload.md). With false, they wait in the engines' queues. Default true.
     pub hold: bool,
     /// Longest time that a request with a new prompt waits in the router, so that engines do not evict the contexts of
-    /// sessions that are about to go on (docs/overload.md). It needs `hold`. Default 0 s: up to 10 s, by how much
-    /// time they lose.
+    /// sessions that are about to go on (docs/overload.md). It needs `hold`. Default 0 s: by how much time they lose,
+    /// and how many requests wait.
     #[serde(with = "duration")]
     pub reserve_within: Duration,
     /// Settings of each tenant that `tenants` does not name, and of callers without an API key.

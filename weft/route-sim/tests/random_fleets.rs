@@ -36,3 +36,10 @@ fn at_busy_engines_sessions_do_not_move_for_a_short_wait() {
     let [first, _, last, _] = beside("sglang", 790, 60.0, 1);
     assert!(first < 1.0 && last < 1.04, "{first} {last}");
 }
+
+/// The agents all begin with empty caches. If each waited for its turn, its context would be gone by then, again and again.
+#[test]
+fn agents_that_find_their_contexts_go_ahead_of_a_long_line() {
+    let ratios = beside("llmd", 179, 120.0, 1);
+    assert!(ratios.iter().all(|ratio| *ratio < 0.85), "{ratios:?}");
+}

@@ -45,13 +45,14 @@ impl Fleet {
         let picked = self.pick(considered, None, 0)?;
         let everywhere = snapshots.iter().map(|snapshot| snapshot.shared_tokens).min()?;
         let has_room = !are_full(now, &weighed, waited.own);
-        let hold = Hold { shared_tokens: everywhere.saturating_add(ask.tokens / 2), has_room };
+        let work = self.priors.work(ask.tokens, ask.tokens - everywhere);
+        let hold = Hold { shared_tokens: everywhere.saturating_add(ask.tokens / 2), work, has_room };
         let Snapshot { shared_tokens, crowding, .. } = snapshots[picked];
         if shared_tokens > hold.shared_tokens && crowding.scarce != Scarce::Places {
             return None;
         }
         let fill_max = weighed.fill_max(picked);
-        let within = self.reserve_within(&weighed);
+        let within = self.reserve_within(&weighed, waited.line_work);
         // Once the first in line has waited for too long, nothing is reserved: all wait equally long.
         let reserves = fill_max < 1.0 && waited.first.unwrap_or(waited.own) < within;
         if reserves && considered[picked].terms.computed_tokens < (ask.tokens - everywhere) / 2 {

@@ -10,10 +10,14 @@
 //!
 //! The wait for that falls on the requests with new prompts. So it is limited in proportion to the lost time: it may be
 //! worth seconds to keep the long contexts of agents, but not those of short chats.
+//!
+//! In a long line, they would wait for longer than that in any case. If nothing were reserved then, every session would lose
+//! its context in the line, which would never get shorter. So the limit also grows with the time that the prompts in the
+//! line take, if much is lost.
 
 use std::time::Duration;
 
-use super::decide::{Snapshot, Weighed};
+use super::decide::{Snapshot, Weighed, tokens_per_second};
 use super::{Fleet, lost};
 
 impl Weighed<'_, '_> {
@@ -26,6 +30,26 @@ impl Weighed<'_, '_> {
         let share = self.outlook.length * step.empty * crowding.fill / (f64::from(*in_flight) + 1.0);
         if lost > 0.0 && share > 0.0 { (GROWS_WITH * share / lost).sqrt() } else { f64::INFINITY }
     }
+
+    /// Seconds that a new prompt may wait, however few others do.
+    fn for_the_loss(&self) -> f64 {
+        /// Seconds for each one that a request loses: that delays all the others at its endpoint, which are about as many.
+        const FOR_EACH_LOST: f64 = 14.0;
+        /// The loss is an estimate. This limits what a wrong one costs.
+        const SECONDS_MAX: f64 = 10.0;
+        (FOR_EACH_LOST * lost::mean_seconds(&self.snapshots) * self.own_share()).min(SECONDS_MAX)
+    }
+
+    /// Seconds more, behind prompts with so much work. The power was chosen in the simulator.
+    fn for_the_line(&self, work: u64) -> f64 {
+        /// The loss is an estimate. This limits what a wrong one costs, relative to the time that those prompts take.
+        const FACTOR_MAX: f64 = 4.0;
+        // Other routers fill what this one reserves. Its line then grows, and must not make it reserve for longer.
+        if self.snapshots.iter().any(|snapshot| snapshot.of_others > 0) {
+            return 0.0;
+        }
+        self.outlook.wasted.powi(2).min(FACTOR_MAX) * work as f64 / tokens_per_second(&self.snapshots)
+    }
 }
 
 impl Fleet {
@@ -36,16 +60,11 @@ impl Fleet {
         Self { reserve_within: within, ..self }
     }
 
-    /// How long a new prompt is held at most.
-    pub(super) fn reserve_within(&self, weighed: &Weighed<'_, '_>) -> Duration {
-        /// Seconds for each one that a request loses: that delays all the others at its endpoint, which are about as many.
-        const FOR_EACH_LOST: f64 = 20.0;
-        /// The loss is an estimate. This limits what a wrong one costs.
-        const SECONDS_MAX: f64 = 10.0;
+    /// How long a new prompt is held at most. `line_work`: see [`Line::work`](crate::Line::work).
+    pub(super) fn reserve_within(&self, weighed: &Weighed<'_, '_>, line_work: u64) -> Duration {
         if !self.reserve_within.is_zero() {
             return self.reserve_within;
         }
-        let seconds = FOR_EACH_LOST * lost::mean_seconds(&weighed.snapshots) * weighed.own_share();
-        Duration::try_from_secs_f64(seconds.min(SECONDS_MAX)).unwrap_or_default()
+        Duration::try_from_secs_f64(weighed.for_the_loss() + weighed.for_the_line(line_work)).unwrap_or_default()
     }
 }

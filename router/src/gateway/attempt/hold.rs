@@ -54,12 +54,11 @@ impl Gateway {
         let counts = Arc::clone(self.metrics.by_model.of(&routing.model));
         let mut waiting = None;
         let result = loop {
-            let (is_first, first_since) = in_line.first();
             let now = Instant::now();
-            let left = self.limits.first_byte_within.saturating_sub(now - since);
+            let waited = in_line.waited(now);
+            let left = self.limits.first_byte_within.saturating_sub(waited.own);
             // It is likely to be held as long as the first one has been.
-            let wait = now - first_since;
-            let waited = Waited { own: now - since, first: (!is_first).then_some(wait) };
+            let wait = waited.first.unwrap_or(waited.own);
             let Some(hold) = self.holds(now, routing, waited).filter(|_| !left.is_zero()) else { break Ok(()) };
             let patience = routing.deadline.map(|deadline| deadline.saturating_duration_since(since));
             let patience = patience.map(|patience| if hold.has_room { patience / 2 } else { patience });
@@ -72,7 +71,7 @@ impl Gateway {
             in_line.hold(hold);
             waiting.get_or_insert_with(|| Counted::new(&counts.waiting));
             let left = patience.map_or(left, |patience| left.min(patience.saturating_sub(waited.own)));
-            let within = if is_first { Hold::ASK_EVERY.min(left) } else { left };
+            let within = if waited.first.is_none() { Hold::ASK_EVERY.min(left) } else { left };
             _ = timeout(within, in_line.waiter.called.notified()).await;
             self.renew(routing);
         };
@@ -112,11 +111,15 @@ impl Lines {
 }
 
 impl InLine<'_> {
-    /// Whether this is the first request of its line, and since when the first one is held.
-    fn first(&self) -> (bool, Instant) {
+    fn waited(&self, now: Instant) -> Waited {
         let lines = self.lines.0.lock();
-        let (place, first) = lines.get(&self.model).and_then(Line::first).unwrap_or((self.place, &self.waiter));
-        (place == self.place, first.since)
+        let line = lines.get(&self.model);
+        let first = line.and_then(Line::first).filter(|(place, _)| *place != self.place);
+        Waited {
+            own: now - self.waiter.since,
+            first: first.map(|(_, first)| now - first.since),
+            line_work: line.map_or(0, Line::work),
+        }
     }
 
     fn hold(&self, hold: Hold) {
