@@ -23,6 +23,7 @@ mod seen;
 mod speeds;
 mod unseen;
 mod waiting;
+mod work;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -102,6 +103,8 @@ struct Routed {
     may_block: bool,
     /// Tokens of context that ran there, with its own.
     context_tokens: f64,
+    /// [`Work::predicted`](work::Work::predicted) there.
+    work_done: f64,
     /// Measurement from its first token, if the endpoint's speed is learnt only when the request ends: until then, the
     /// engine may report how many tokens it computed.
     prefill: Option<Prefill>,

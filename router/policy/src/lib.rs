@@ -39,8 +39,8 @@
 //!   that wait* are counted by the time that their prompts take, so a queue of a few long prompts counts like one of many
 //!   short ones.
 //! - An answer that is delayed runs beside later ones, and delays them in turn. *Knock-on* is the mean number of requests at an
-//!   endpoint, times the mean time of a step for the context, divided by that of an empty one (at most 4). So the busier the
-//!   fleet, the less do sessions move for a short wait.
+//!   endpoint, times the mean time of a step for context and prompts, divided by that of an empty one (at most 10). So the
+//!   busier the fleet, the less do sessions move for a short wait.
 //! - The weights were chosen in the simulator. `weft bench fleet --random` checks them on other fleets.
 //! - Of what is not in device memory, k computes, loads from its node or fetches from a peer whatever costs least.
 //! - Device memory counts as it will be when the request has its turn. The requests ahead of it, also those of other
@@ -69,11 +69,11 @@
 //!   a session must not move for every short wait.
 //!
 //! Everything that is not known is learnt from the answers: when their first tokens come, how long the others take while
-//! how much context runs, how long answers get, and how much runs at an endpoint when a request waits there for no other
-//! reason. Endpoints of a model count as equally fast until their answers show a difference of a fifth. The first tokens of
+//! how much context runs and how many prompts are computed, how long answers get, and how much runs at an endpoint when a
+//! request waits there for no other reason. Endpoints of a model count as equally fast until their answers show a difference of a fifth. The first tokens of
 //! non-streamed answers are never seen: they are assumed to come as predicted, as far as there is room, but not before that
 //! of a streamed answer ahead, and not after the end of one behind. Without any streams, the speed of prompts follows from
-//! the duration of steps. Until its [`Places`] are known, an endpoint with more requests than the others, and than any has
+//! how much longer answers take beside them. Until its [`Places`] are known, an endpoint with more requests than the others, and than any has
 //! run, may have none left. Until the size of its memory is known, answers may outgrow that of an endpoint which holds more
 //! than the others.
 //! `docs/routing-study.md` compares the policy with others.
@@ -104,6 +104,7 @@ mod lengths;
 mod line;
 mod links;
 mod other_routers;
+mod pace;
 mod pauses;
 mod places;
 mod popular;
@@ -119,10 +120,10 @@ pub use decision::{Ask, Candidate, Considered, Decision, Overlap, Source, Terms,
 pub use fleet::{EndpointView, Fleet};
 pub use line::{Hold, Line, LinePlace, Waited};
 pub use other_routers::Load;
+pub use pace::Pace;
 pub use pauses::{Expected, PauseEvent, Pauses};
 pub use places::{Gauges, Places};
 pub use rate::Priors;
-pub use step::Pace;
 pub use turn::turn;
 
 use serde::{Deserialize, Serialize};

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use weft_types::EndpointId;
 
 use crate::by_name::ByName;
-use crate::step::Pace;
+use crate::pace::Pace;
 
 /// Load that one router puts on an endpoint.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -38,6 +38,10 @@ pub struct Load {
     /// of other routers are likely to have it, too. 0 if the router does not say.
     #[serde(default)]
     pub held_tokens: u64,
+    /// Prompt tokens that were lately sent there to be computed, in a second; those behind a long context count more. 0 if
+    /// the router does not say.
+    #[serde(default)]
+    pub work_per_second: f64,
 }
 
 /// Last reports of the other routers.
@@ -92,11 +96,14 @@ impl OtherRouters {
     const ENDPOINTS_MAX: usize = 1 << 14;
     /// Longer than any queue. Loads with a longer wait are invalid and ignored.
     const WAIT_SECONDS_MAX: f64 = 1e6;
+    /// The same for work: more than any endpoint is sent.
+    const WORK_PER_SECOND_MAX: f64 = 1e12;
 
     pub(crate) fn update(&mut self, now: Instant, router: usize, loads: Vec<(EndpointId, Load)>) {
         let is_valid = |load: &Load| {
             let waits = [load.wait_seconds, load.least_wait_seconds];
             waits.iter().all(|seconds| (0.0..Self::WAIT_SECONDS_MAX).contains(seconds))
+                && (0.0..Self::WORK_PER_SECOND_MAX).contains(&load.work_per_second)
         };
         self.loads.retain(|_, report| !report.is_older(now, Self::AGE_MAX));
         let before = self.loads.get(&router);
@@ -134,6 +141,7 @@ impl OtherRouters {
             sum.in_flight = sum.in_flight.saturating_add(load.in_flight);
             sum.waiting = sum.waiting.saturating_add(load.waiting);
             sum.held_tokens = sum.held_tokens.saturating_add(load.held_tokens);
+            sum.work_per_second += load.work_per_second;
             let left = |seconds: f64| (seconds - age.as_secs_f64()).max(0.0);
             sum.wait_seconds += left(load.wait_seconds) + usual_seconds;
             sum.least_wait_seconds += left(load.least_wait_seconds);
@@ -146,6 +154,7 @@ impl OtherRouters {
 #[expect(clippy::disallowed_methods, reason = "a report needs some instant to have come at")]
 mod tests {
     use super::*;
+    use crate::pace::Observation;
 
     #[test]
     fn what_usually_waits_for_another_router_is_expected_between_its_reports() {
@@ -175,6 +184,7 @@ mod tests {
             least_wait_seconds: 0.375,
             adapter: None,
             held_tokens: 700,
+            work_per_second: 50.0,
         };
         others.update(start, 0, vec![(e1.clone(), load)]);
         others.update(start, 1, vec![(e1.clone(), load)]);
@@ -187,6 +197,7 @@ mod tests {
             least_wait_seconds: 0.25,
             adapter: None,
             held_tokens: 1400,
+            work_per_second: 100.0,
         };
         assert_eq!(both, sum);
         others.update(at(0.25), 1, Vec::new());
@@ -198,7 +209,7 @@ mod tests {
     fn paces_add_up_until_they_are_old() {
         let (mut others, start): (_, Instant) = (OtherRouters::default(), Instant::now());
         let (e1, mut seen): (EndpointId, _) = ("e1".parse().unwrap(), Pace::default());
-        seen.observe(1000.0, Duration::from_millis(50));
+        seen.observe(Observation { steps: 1, seconds: 0.05, context_tokens: 1000.0, work: 10.0 });
         others.update_paces(start, 0, vec![(e1.clone(), seen)]);
         others.update_paces(start, 1, vec![(e1.clone(), seen)]);
         let mut thrice = seen;
@@ -216,13 +227,17 @@ mod tests {
     }
 
     #[test]
-    fn loads_with_an_invalid_wait_are_ignored() {
+    fn loads_with_invalid_numbers_are_ignored() {
         let mut others = OtherRouters::default();
         let now = Instant::now();
         let e1: EndpointId = "e1".parse().unwrap();
         let valid = Load { in_flight: 1, ..Load::default() };
-        for seconds in [f64::NAN, f64::INFINITY, -1.0] {
-            for load in [Load { wait_seconds: seconds, ..valid }, Load { least_wait_seconds: seconds, ..valid }] {
+        for bad in [f64::NAN, f64::INFINITY, -1.0] {
+            for load in [
+                Load { wait_seconds: bad, ..valid },
+                Load { least_wait_seconds: bad, ..valid },
+                Load { work_per_second: bad, ..valid },
+            ] {
                 others.update(now, 0, vec![(e1.clone(), load)]);
                 assert_eq!(others.load(now, &e1), Load::default(), "{load:?}");
             }

@@ -58,12 +58,29 @@ impl Priors {
         (f64::from(computed_tokens) * (1.0 + context.max(0.0) / self.attention_tokens)) as u32
     }
 
+    /// The step that is assumed until answers show it.
     pub(crate) fn step(&self) -> Step {
-        Step::assumed(self.step_tokens / self.prefill_tokens_per_second.max(1.0))
+        self.step_of(self.step_tokens / self.prefill_tokens_per_second.max(1.0), 0.0, 0.0)
     }
 
-    /// Speed of prompts at engines with such a step, in tokens per second, until first tokens show it. Those of
-    /// non-streamed answers never do. A setting other than the default holds.
+    /// The step with the usual proportions that takes so many seconds with this context and this work.
+    pub(crate) fn step_of(&self, seconds: f64, context_tokens: f64, work: f64) -> Step {
+        /// Size of a token's KV cache relative to that of the weights. It is 8e-6 for models with 8 billion parameters, and
+        /// 2e-6 for those with 70 billion.
+        const EACH: f64 = 8e-6;
+        let prompt = self.step_tokens.max(1.0).recip();
+        let empty = seconds / (1.0 + EACH * context_tokens + prompt * work);
+        Step { empty, each: empty * EACH, prompt: empty * prompt, stretch: 1.0 }
+    }
+
+    /// Speed of prompts in tokens per second, if it is set to another than the default. That holds until first tokens show it.
+    pub(crate) fn set_prefill(&self) -> Option<f64> {
+        let is_set = !self.learn || self.prefill_tokens_per_second != Self::default().prefill_tokens_per_second;
+        is_set.then(|| self.prefill_tokens_per_second.max(1.0))
+    }
+
+    /// Speed of prompts at engines with such a step, in tokens per second, if neither a setting nor first tokens tell it.
+    /// Those of non-streamed answers never do.
     ///
     /// Without a step, nothing was answered yet. The engines then count as slow: if they are not, that shows at once. Slow
     /// ones that counted as fast would seem to be done with their first prompts, and get long queues behind them.
@@ -71,10 +88,7 @@ impl Priors {
         /// Common GPUs and models are at most so many times faster or slower than the default.
         const FACTOR_MAX: f64 = 5.0;
         let assumed = self.prefill_tokens_per_second;
-        if !self.learn || assumed != Self::default().prefill_tokens_per_second {
-            return assumed.max(1.0);
-        }
-        step.map_or(0.0, |step| self.step_tokens / step.empty).max(assumed / FACTOR_MAX).min(assumed * FACTOR_MAX)
+        step.map_or(0.0, |step| step.prompt.recip()).max(assumed / FACTOR_MAX).min(assumed * FACTOR_MAX)
     }
 }
 
@@ -209,10 +223,12 @@ mod tests {
 
     #[test]
     fn the_duration_of_steps_corrects_the_default_speed_of_prompts_but_not_one_that_was_set() {
-        let speeds = |priors: Priors| [0.1, 0.008, 1e-6].map(|step| priors.prefill_by(Some(Step::assumed(step))));
-        assert_eq!(speeds(Priors::default()), [2_000.0, 25_000.0, 50_000.0]);
-        assert_eq!(Priors::default().prefill_by(None), 2_000.0, "nothing was answered yet");
-        assert_eq!(speeds(Priors { prefill_tokens_per_second: 300.0, ..Priors::default() }), [300.0; 3]);
+        let priors = Priors::default();
+        let speeds = [0.1, 0.008, 1e-6].map(|step| priors.prefill_by(Some(priors.step_of(step, 0.0, 0.0))).round());
+        assert_eq!(speeds, [2_000.0, 25_000.0, 50_000.0]);
+        assert_eq!(priors.prefill_by(None), 2_000.0, "nothing was answered yet");
+        let set = Priors { prefill_tokens_per_second: 300.0, ..priors };
+        assert_eq!([priors.set_prefill(), set.set_prefill()], [None, Some(300.0)]);
     }
 
     #[test]

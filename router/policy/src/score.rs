@@ -231,7 +231,7 @@ mod tests {
         Standing {
             overlap,
             rates,
-            step: Step { empty: 0.0, each: 0.0 },
+            step: Step::of(0.0, 0.0),
             in_flight: 0.0,
             waiting: 0.0,
             context_tokens: 0.0,
@@ -310,7 +310,7 @@ mod tests {
     /// Steps of 50 ms without context, and of twice that with 100,000 tokens.
     #[test]
     fn an_answer_takes_longer_beside_others_and_delays_them() {
-        let step = Step { empty: 0.05, each: 5e-7 };
+        let step = Step::of(0.05, 5e-7);
         let beside = |in_flight, context_tokens| {
             let overlap = Overlap { device_tokens: 4_000, ..Overlap::default() };
             terms(&Standing { step, in_flight, context_tokens, ..standing(overlap, 0.0) })
@@ -350,7 +350,7 @@ mod tests {
         let full = |fill, shared_tokens| {
             let cached = standing(Overlap { device_tokens: 3_000, ..Overlap::default() }, 0.0);
             let crowding = Crowding { fill, added: 0.1, ..Crowding::default() };
-            let step = Step { empty: 0.05, each: 0.0 };
+            let step = Step::of(0.05, 0.0);
             let twice_tokens = f64::from(3_000 - shared_tokens);
             let standing = Standing { step, crowding, shared_tokens, twice_tokens, ..cached };
             score(&Outlook { prefix_tokens: 3_000, ..OUTLOOK }, &standing, &priors()).full_seconds
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn a_wait_for_room_costs_more_than_one_for_prompts() {
-        let idle = Standing { step: Step { empty: 0.05, each: 0.0 }, ..standing(Overlap::default(), 0.0) };
+        let idle = Standing { step: Step::of(0.05, 0.0), ..standing(Overlap::default(), 0.0) };
         let for_prompts = terms(&Standing { wait: 2.5, ..idle });
         let for_room = terms(&Standing { crowding: Crowding { answers: 0.5, ..Crowding::default() }, ..idle });
         assert_eq!((for_room.room_seconds, for_room.ttft_seconds()), (2.5, for_prompts.ttft_seconds()));
@@ -381,7 +381,7 @@ mod tests {
 
     #[test]
     fn a_wait_that_may_come_counts_like_one_that_is_sure() {
-        let idle = Standing { step: Step { empty: 0.05, each: 0.0 }, ..standing(Overlap::default(), 0.0) };
+        let idle = Standing { step: Step::of(0.05, 0.0), ..standing(Overlap::default(), 0.0) };
         let cost = |crowding| terms(&Standing { crowding, ..idle }).cost_seconds.round();
         let roomy = Crowding::default();
         assert_eq!(cost(Crowding { unseen_answers: 0.5, ..roomy }), cost(Crowding { answers: 0.5, ..roomy }));

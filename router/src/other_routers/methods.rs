@@ -6,7 +6,7 @@ use weft_types::{EndpointId, control_message, methods};
 
 // Method numbers 80 to 89 are for routers.
 methods! {
-    /// Like [`Loads`], without the memory. For routers: all that the release of commit 88fda913 asks and answers.
+    /// Like [`Loads`], without memory and work. For routers: all that the release of commit 88fda913 asks and answers.
     pub(super) InFlight = 80, "in_flight": InFlightRequest => InFlightResponse;
     /// Tells how fast the answers come that a router relays. For routers. The release of commit 88fda913 refuses it.
     pub(super) Paces = 81, "paces": PacesRequest => PacesResponse;
@@ -57,7 +57,7 @@ impl From<LoadsResponse> for InFlightResponse {
 impl From<InFlightResponse> for LoadsResponse {
     fn from(InFlightResponse { loads }: InFlightResponse) -> Self {
         let load = |(endpoint, ReleasedLoad { in_flight, waiting, wait_seconds, least_wait_seconds, adapter })| {
-            (endpoint, Load { in_flight, waiting, wait_seconds, least_wait_seconds, adapter, held_tokens: 0 })
+            (endpoint, Load { in_flight, waiting, wait_seconds, least_wait_seconds, adapter, ..Load::default() })
         };
         Self { loads: loads.into_iter().map(load).collect() }
     }
@@ -128,10 +128,11 @@ mod tests {
             least_wait_seconds: 0.25,
             adapter: None,
             held_tokens: 9,
+            work_per_second: 7.0,
         };
         let released = encode(&vec![(endpoint.clone(), (3_u32, 2_u32, 0.5_f64, 0.25_f64, None::<u64>))]);
         assert_eq!(encode(&InFlightResponse::from(LoadsResponse { loads: vec![(endpoint.clone(), load)] })), released);
         let told = LoadsResponse::from(decode::<InFlightResponse>(&released).unwrap());
-        assert_eq!(told.loads, [(endpoint, Load { held_tokens: 0, ..load })]);
+        assert_eq!(told.loads, [(endpoint, Load { held_tokens: 0, work_per_second: 0.0, ..load })]);
     }
 }

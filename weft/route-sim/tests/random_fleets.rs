@@ -43,3 +43,17 @@ fn agents_that_find_their_contexts_go_ahead_of_a_long_line() {
     let ratios = beside("llmd", 179, 120.0, 1);
     assert!(ratios.iter().all(|ratio| *ratio < 0.85), "{ratios:?}");
 }
+
+/// No answer is streamed. If the time for documents passed for that of the context, computing them again would seem cheap.
+#[test]
+fn documents_are_not_computed_twice_although_no_first_token_is_seen() {
+    let [_, _, last, late] = beside("gie", 1150, 60.0, 4);
+    assert!(last < 1.05 && late < 1.08, "{last} {late}");
+}
+
+/// The same, with prompts that take most of the engines' time: their queues follow only from the learnt speed.
+#[test]
+fn prompts_are_not_sent_into_queues_although_no_first_token_is_seen() {
+    let [first, late, ..] = beside("gie", 1131, 60.0, 1);
+    assert!(first < 1.1 && late < 1.1, "{first} {late}");
+}

@@ -15,8 +15,8 @@ use super::{Fleet, Routed};
 use crate::holders::Holders;
 use crate::rate::{Rate, Rates};
 use crate::score::{Crowding, Outlook, Standing, score};
-use crate::step::{Pace, Step};
-use crate::{Ask, Candidate, Considered, Decision, Overlap, Policy, Ticket, places, popular};
+use crate::step::Step;
+use crate::{Ask, Candidate, Considered, Decision, Overlap, Pace, Policy, Ticket, places, popular};
 
 /// Endpoints, with the cost of a request at each. Both lists are in the same order.
 pub(super) struct Weighed<'c, 'a> {
@@ -239,10 +239,11 @@ impl Fleet {
         /// A queue that lasts for many reports of other routers.
         const LONG_QUEUE_SECONDS: f64 = 1.0;
         let prior = Rate::prior(self.priors.prefill_tokens_per_second).tokens_per_second();
-        let step = Pace::common(snapshots.iter().map(|snapshot| &snapshot.pace), self.priors.step());
         let measured = Rate::common(snapshots.iter().map(|snapshot| &snapshot.rates.prefill), prior);
+        let known = measured.or(self.priors.set_prefill());
+        let step = Pace::common(snapshots.iter().map(|snapshot| &snapshot.pace), &self.priors, known);
         let answered = || snapshots.iter().any(|snapshot| snapshot.has_answered).then_some(step);
-        let tokens_per_second = measured.unwrap_or_else(|| self.priors.prefill_by(answered()));
+        let tokens_per_second = known.unwrap_or_else(|| self.priors.prefill_by(answered()));
         let mean_in_flight = mean_in_flight(snapshots);
         let seen = Seen::at_any(snapshots.iter().map(|snapshot| &snapshot.seen));
         let cache_size = CacheSize::of_all(snapshots.iter().map(|snapshot| snapshot.cache_size));
@@ -380,6 +381,7 @@ impl Fleet {
             behind_others: snapshot.others_wait || snapshot.others_seconds > BLURS * terms.prefill_seconds,
             may_block: snapshot.crowding.may_block,
             context_tokens: snapshot.context_tokens + f64::from(ask.tokens),
+            work_done: endpoint.work.predicted(),
             prefill: None,
             probe,
         };
@@ -404,16 +406,17 @@ pub(super) fn tokens_per_second(snapshots: &[Snapshot<'_, '_>]) -> f64 {
     snapshots.iter().map(|snapshot| snapshot.rates.prefill.tokens_per_second()).sum()
 }
 
-/// [`Outlook::knock_on`]. Answers that last longer add to the context that later steps read, which delays further ones. If a
-/// share s of a step is the context's, these delays add up to s / (1 - s) of the first.
+/// [`Outlook::knock_on`]. Answers that last longer run beside more context and more prompts, and delay further ones. If a
+/// share s of a step is for context and prompts, these delays add up to s / (1 - s) of the first.
 fn knock_on(snapshots: &[Snapshot<'_, '_>]) -> f64 {
     /// Near s = 1, a small error of the learnt step would be a large one here.
-    const FACTOR_MAX: f64 = 4.0;
-    let factor = |one: &Snapshot<'_, '_>| one.step.each * one.context_tokens / one.step.empty.max(f64::MIN_POSITIVE);
-    let factor = snapshots.iter().map(factor).sum::<f64>() / snapshots.len() as f64;
-    let in_flight: f64 = snapshots.iter().map(|snapshot| f64::from(snapshot.in_flight)).sum();
+    const FACTOR_MAX: f64 = 10.0;
+    let factor = |one: &Snapshot<'_, '_>| {
+        (one.step.stretch * one.duration_of_step() - one.step.empty) / one.step.empty.max(f64::MIN_POSITIVE)
+    };
+    let factors: f64 = snapshots.iter().map(factor).sum();
     // By each endpoint's own speed, prompts would gather at one that happens to look fast.
-    in_flight * factor.min(FACTOR_MAX) / tokens_per_second(snapshots)
+    mean_in_flight(snapshots) * factors.min(FACTOR_MAX * snapshots.len() as f64) / tokens_per_second(snapshots)
 }
 
 /// Requests that wait at all endpoints, for each second that their prompts take.

@@ -14,12 +14,13 @@ use super::scale::Scale;
 use super::seen::{FirstTokens, Seen};
 use super::unseen::Preempted;
 use super::waiting::{Prompt, WaitingPrompts};
+use super::work::Work;
 use crate::adapters::Adapters;
 use crate::copies::Copies;
 use crate::rate::{Rate, Rates};
 use crate::score::Crowding;
-use crate::step::{EQUAL, Pace, Step};
-use crate::{Ask, Beginning, Load, Priors, Terms, Ticket};
+use crate::step::{EQUAL, Step};
+use crate::{Ask, Beginning, Load, Pace, Priors, Terms, Ticket};
 
 /// What the router knows about an endpoint.
 #[derive(Debug)]
@@ -36,6 +37,7 @@ pub(super) struct Endpoint {
     pub(super) in_flight: u32,
     pub(super) waiting: WaitingPrompts,
     pub(super) running: Running,
+    pub(super) work: Work,
     pub(super) preempted: Preempted,
     /// When it was last [presumed](Endpoint::presume) which answers run.
     pub(super) presumed: Instant,
@@ -81,6 +83,7 @@ impl Endpoint {
             in_flight: 0,
             waiting: WaitingPrompts::new(now),
             running: Running::new(now),
+            work: Work::new(now),
             preempted: Preempted::default(),
             presumed: now,
             room: Room::default(),
@@ -107,6 +110,8 @@ impl Endpoint {
         let requests = f64::from(others.in_flight.saturating_sub(others.waiting));
         let tokens = others.held_tokens as f64 * requests / f64::from(others.in_flight.max(1));
         self.running.advance(now, &self.step, Held { requests, tokens });
+        self.work.go_on(now, self.prefill.tokens_per_second());
+        self.work.beside(others.work_per_second);
         self.presume(now);
         self.waiting.beside(others.wait_seconds);
         // The first tokens of other routers prove what fits, too. A limit that was learnt by mistake would otherwise last:
@@ -118,6 +123,12 @@ impl Endpoint {
         if self.waiting.count() > 0 && self.pace.is_known() && !self.running.is_idle() {
             self.find_late(now);
         }
+    }
+
+    /// Lets answers and prompts go on until now.
+    pub(super) fn go_on(&mut self, now: Instant) {
+        self.running.go_on(now, &self.step);
+        self.work.go_on(now, self.prefill.tokens_per_second());
     }
 
     /// Takes the speeds that follow from comparing it with the other endpoints.
@@ -251,6 +262,7 @@ impl Endpoint {
         self.freed.allocate(self.scale.of(new_tokens.into()));
         let reused = ask.tokens.saturating_sub(own_tokens)..ask.tokens.saturating_sub(new_tokens);
         self.freed.reuse(&ask.beginning, reused, self.scale.of(1.0));
+        self.work.send(work);
         let alone = self.waiting.add(now, prompt);
         self.waiting.beside(self.others.wait_seconds);
         alone
@@ -284,12 +296,13 @@ impl Endpoint {
 
     /// The answer to this prompt begins.
     pub(super) fn begin(&mut self, now: Instant, prompt: &Prompt) {
-        self.running.go_on(now, &self.step);
-        // Other routers send it about as much for each request.
-        let all = 1.0 + f64::from(self.others.in_flight) / f64::from(self.in_flight.max(1));
-        let prompt_seconds = all * self.prefill.seconds_for(prompt.work);
+        self.go_on(now);
+        self.work.begin(prompt.work);
+        if !prompt.streamed {
+            self.running.delay(self.prefill.seconds_for(prompt.work));
+        }
         let unseen_tokens = (!prompt.streamed).then(|| self.scale.of(prompt.own_tokens.into()));
-        self.running.begin(prompt.ticket, prompt.tokens, prompt_seconds, unseen_tokens);
+        self.running.begin(prompt.ticket, prompt.tokens, self.work.seen(), unseen_tokens);
     }
 
     /// Removes a request that has ended.
@@ -320,6 +333,7 @@ impl Endpoint {
             least_wait_seconds: self.waiting.least_seconds(now),
             adapter: self.adapter,
             held_tokens: (self.scale.of(tokens as f64) + self.generated_by_all()) as u64,
+            work_per_second: self.work.own_per_second(),
         }
     }
 
@@ -333,6 +347,7 @@ impl Endpoint {
             self.pace.fade(elapsed);
             self.cache_size.fade(elapsed);
             self.lost.fade(elapsed);
+            self.work.fade(elapsed);
             self.at = now;
         }
     }

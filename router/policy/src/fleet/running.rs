@@ -1,14 +1,15 @@
 //! The answers that an endpoint generates, and the tokens of context that run there.
 //!
 //! With each step, every answer gets a token. So how far each one has got follows from the duration of the steps, and
-//! no answer has to be counted token by token. Now and then, a count corrects that: steps that compute prompts take longer,
-//! and an answer that was preempted stands still.
+//! no answer has to be counted token by token. Steps that compute prompts take longer, and an answer that was preempted
+//! stands still. For streams, a count corrects that now and then; for the others, it is predicted.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::held::Held;
 use crate::Ticket;
+use crate::pace::Observation;
 use crate::step::Step;
 
 /// What an endpoint generates answers for.
@@ -24,6 +25,8 @@ pub(super) struct Running {
     at: Instant,
     /// Sum of [`Answer::begun_steps`].
     begun_steps: f64,
+    /// Seconds of [delay](Running::delay) that have yet to pass.
+    delay_seconds: f64,
 }
 
 /// An answer that has begun.
@@ -36,6 +39,8 @@ struct Answer {
     since: Instant,
     /// The endpoint's totals at that time.
     then: Total,
+    /// The work for prompts that it had done by then.
+    work: f64,
     /// [`Total::steps`], less the tokens that it has.
     begun_steps: f64,
 }
@@ -60,8 +65,6 @@ struct Total {
     steps: f64,
     /// Tokens of context that ran, times the seconds that they did.
     context_seconds: f64,
-    /// Seconds in which prompts were computed, by the predictions.
-    prompt_seconds: f64,
 }
 
 impl Running {
@@ -73,6 +76,7 @@ impl Running {
             total: Total::default(),
             at: now,
             begun_steps: 0.0,
+            delay_seconds: 0.0,
         }
     }
 
@@ -100,11 +104,15 @@ impl Running {
 
     /// Lets the answers go on until now.
     pub(super) fn go_on(&mut self, now: Instant, step: &Step) {
+        /// Most of the time that is for a delay: answers go on between prompts.
+        const DELAY_MAX: f64 = 0.7;
         let seconds = now.saturating_duration_since(self.at).as_secs_f64();
         if seconds > 0.0 {
             let context = self.context_tokens(0.0);
             let step_seconds = step.seconds(context);
-            let steps = if step_seconds > 0.0 { seconds / step_seconds } else { 0.0 };
+            let delay = self.delay_seconds.min(DELAY_MAX * seconds);
+            self.delay_seconds -= delay;
+            let steps = if step_seconds > 0.0 { (seconds - delay) / step_seconds } else { 0.0 };
             self.total.steps += steps;
             self.total.context_seconds += (context + self.requests() * steps / 2.0) * seconds;
             self.at = now;
@@ -117,15 +125,21 @@ impl Running {
         self.others = others;
     }
 
-    /// An answer begins. `prompt_seconds`: predicted duration of the prompts that were computed since the last one.
-    /// `unseen_tokens`: as in [`Answer`].
-    pub(super) fn begin(&mut self, ticket: Ticket, tokens: u32, prompt_seconds: f64, unseen_tokens: Option<f64>) {
-        self.total.prompt_seconds += prompt_seconds;
+    /// A prompt has delayed the answers by so many seconds.
+    pub(super) fn delay(&mut self, seconds: f64) {
+        if !self.is_idle() {
+            self.delay_seconds += seconds;
+        }
+    }
+
+    /// An answer begins. `work` and `unseen_tokens`: as in [`Answer`].
+    pub(super) fn begin(&mut self, ticket: Ticket, tokens: u32, work: f64, unseen_tokens: Option<f64>) {
+        let Self { at: since, total: then, .. } = *self;
         let prompt_tokens = f64::from(tokens);
-        let begun_steps = self.total.steps;
+        let begun_steps = then.steps;
         self.insert(
             ticket,
-            Answer { prompt_tokens, unseen_tokens, was_stopped: false, since: self.at, then: self.total, begun_steps },
+            Answer { prompt_tokens, unseen_tokens, was_stopped: false, since, then, work, begun_steps },
         );
     }
 
@@ -176,28 +190,25 @@ impl Running {
         tokens
     }
 
-    /// The pace of an answer that has so many tokens by now: the mean context since its first token, and the time that
-    /// each token took, without that for other prompts. `None`: that is too short a time.
-    pub(super) fn pace(&self, ticket: Ticket, tokens: u32) -> Option<(f64, Duration)> {
-        /// Fewer tokens show little: they may have come in one piece.
-        const TOKENS_MIN: u32 = 8;
-        /// The predicted duration of prompts may be too long, but answers go on in between.
-        const SHARE_MIN: f64 = 0.3;
-        let answer = self.answers.get(&ticket).filter(|_| tokens >= TOKENS_MIN)?;
+    /// What has happened since the first token of an answer that has so many by now. `work`: that for all prompts so far.
+    /// `None`: it has not begun, or just now.
+    pub(super) fn since_first_token(&self, ticket: Ticket, tokens: u32, work: f64) -> Option<Observation> {
+        let answer = self.answers.get(&ticket)?;
         let seconds = self.at.saturating_duration_since(answer.since).as_secs_f64();
-        let prompts = self.total.prompt_seconds - answer.then.prompt_seconds;
-        let each = (seconds - prompts).max(SHARE_MIN * seconds) / f64::from(tokens - 1);
-        let context = (self.total.context_seconds - answer.then.context_seconds) / seconds;
-        (seconds > 0.0).then(|| (context, Duration::from_secs_f64(each)))
+        let context_tokens = (self.total.context_seconds - answer.then.context_seconds) / seconds;
+        let steps = tokens.saturating_sub(1);
+        (seconds > 0.0).then_some(Observation { steps, seconds, context_tokens, work: work - answer.work })
     }
 }
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "answers need some instant to begin at")]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
-    const STEP: Step = Step { empty: 0.1, each: 0.0 };
+    const STEP: Step = Step::of(0.1, 0.0);
 
     #[test]
     fn answers_grow_with_each_step_and_leave_nothing_behind() {
@@ -219,17 +230,27 @@ mod tests {
     }
 
     #[test]
-    fn the_pace_is_that_since_the_first_token_without_other_prompts() {
+    fn answers_grow_less_while_prompts_are_computed() {
         let start = Instant::now();
         let mut running = Running::new(start);
-        running.begin(Ticket(1), 1000, 5.0, None);
+        running.delay(5.0);
+        running.begin(Ticket(1), 1000, 0.0, None);
+        running.delay(0.5);
+        running.go_on(start + Duration::from_secs(2), &STEP);
+        assert_eq!(running.generated().round(), 15.0, "its own prompt came before it");
+    }
+
+    #[test]
+    fn an_answer_shows_what_happened_since_its_first_token() {
+        let start = Instant::now();
+        let mut running = Running::new(start);
+        running.begin(Ticket(1), 1000, 5_000.0, None);
         running.advance(start + Duration::from_secs(1), &STEP, Held::default());
-        running.begin(Ticket(2), 1000, 0.5, None);
+        running.begin(Ticket(2), 1000, 5_500.0, None);
         running.advance(start + Duration::from_secs(2), &STEP, Held::default());
-        let (context, token) = running.pace(Ticket(1), 16).unwrap();
-        assert_eq!(token, Duration::from_millis(100), "1.5 s for 15 tokens");
-        assert!((1500.0..1525.0).contains(&context), "{context}");
-        assert_eq!(running.pace(Ticket(1), 7), None);
-        assert_eq!(running.pace(Ticket(3), 16), None);
+        let seen = running.since_first_token(Ticket(1), 16, 5_500.0).unwrap();
+        assert_eq!((seen.steps, seen.seconds, seen.work), (15, 2.0, 500.0));
+        assert!((1500.0..1525.0).contains(&seen.context_tokens), "{seen:?}");
+        assert!(running.since_first_token(Ticket(3), 16, 0.0).is_none());
     }
 }

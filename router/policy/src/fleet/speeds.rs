@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Routed;
 use super::endpoint::Endpoint;
+use crate::pace::Observation;
 use crate::{Priors, Ticket};
 
 /// Measurement of an endpoint's speed, from a first token.
@@ -21,15 +22,19 @@ pub(super) struct Prefill {
 impl Endpoint {
     /// A streamed answer has so many tokens by now. That shows how long a step takes, and how much memory it needs.
     pub(super) fn generated(&mut self, now: Instant, ticket: Ticket, tokens: u32) {
-        self.running.go_on(now, &self.step);
+        /// Fewer tokens show little: they may have come in one piece.
+        const TOKENS_MIN: u32 = 8;
+        self.go_on(now);
         self.running.count(ticket, tokens);
-        if let Some((context_tokens, token)) = self.running.pace(ticket, tokens) {
-            self.pace.observe(context_tokens, token);
+        if tokens >= TOKENS_MIN
+            && let Some(observation) = self.running.since_first_token(ticket, tokens, self.work.seen())
+        {
+            self.pace.observe(observation);
         }
     }
 
-    /// The same from an answer in one piece. The time of its first token is only predicted. So it shows little if it is far
-    /// shorter than the expected `length`, or may have waited for room.
+    /// The same from an answer in one piece. Its first token is not seen, so all the time counts, with its own prompt and
+    /// those ahead of it. That shows little if it is far shorter than the expected `length`, or may have waited for room.
     pub(super) fn generated_at_once(
         &mut self,
         now: Instant,
@@ -38,14 +43,22 @@ impl Endpoint {
         routed: &Routed,
         length: f64,
     ) {
-        self.running.go_on(now, &self.step);
+        /// Least share of the time that is not for loading cached tokens, whose duration is only predicted.
+        const SHARE_MIN: f64 = 0.3;
+        self.go_on(now);
         let may_have_waited = routed.may_block || !self.running.has_run_through(ticket);
+        let running = self.running.since_first_token(ticket, tokens, 0.0);
         // If prompts are computed faster than was assumed, their queue would otherwise seem to grow forever.
         self.has_begun(now, ticket);
-        if f64::from(tokens) > (length / 2.0).max(1.0) && !(may_have_waited && self.pace.is_known()) {
+        if f64::from(tokens) > (length / 10.0).max(1.0) && !(may_have_waited && self.pace.is_known()) {
             let whole = now.saturating_duration_since(routed.routed).as_secs_f64();
-            let rest = Duration::from_secs_f64((whole - routed.terms.ttft_seconds()).max(0.3 * whole));
-            self.pace.observe(self.context_tokens(0.0).midpoint(routed.context_tokens), rest / (tokens - 1));
+            let between = self.context_tokens(0.0).midpoint(routed.context_tokens);
+            self.pace.observe(Observation {
+                steps: tokens,
+                seconds: (whole - routed.terms.fetch_seconds).max(SHARE_MIN * whole),
+                context_tokens: running.map_or(between, |running| running.context_tokens),
+                work: self.work.predicted() - routed.work_done,
+            });
         }
     }
 
