@@ -198,7 +198,7 @@ impl Bench {
             return Ok(());
         }
         // The others end here: even without requests, they would slow down what shares their core.
-        members.retain(|((kind, _), _)| matches!(kind, Kind::Approximate | Kind::Haproxy));
+        members.retain(|((kind, _), _)| matches!(kind, Kind::Approximate | Kind::Haproxy | Kind::Baseline { .. }));
         for _ in 0..self.turns {
             let direct = self.calm.run(self.cores, self.engines.addrs[0], || Ok(Duration::ZERO))?;
             for ((kind, proxy), figures) in &mut members {
@@ -292,6 +292,11 @@ fn bars(kinds: &[Kind], figures: &[Figures]) -> Vec<Bar> {
     for (id, ours, is_exact) in [("request_cpu_baseline", ours, false), ("exact_request_cpu_baseline", exact, true)] {
         let Some(baseline) = of(Kind::Baseline { is_exact }) else { continue };
         bars.push(Bar::paired(id, &ours.requests, &baseline.requests, "us"));
+    }
+    // Ratios to haproxy differ between machines, so only these show whether a change has cost time.
+    if let Some(baseline) = of(Kind::Baseline { is_exact: false }) {
+        bars.push(Bar::paired("event_cpu_baseline", &ours.paced, &baseline.paced, "us"));
+        bars.push(Bar::paired("added_p50_baseline", &ours.added, &baseline.added, "us"));
     }
     for rival in Rival::ALL {
         let Some(theirs) = of(Kind::Rival(rival)) else { continue };
