@@ -138,11 +138,9 @@ impl Pace {
         /// Most of a step that counts as the time for prompts, and most of the rest as that for the context, even if
         /// observations are misleading.
         const SHARE_MAX: f64 = 0.9;
-        /// Less by a speed from first tokens, which may have waited behind those of other routers. Chosen in the simulator.
-        const BY_FIRST_TOKENS_MAX: f64 = 0.8;
-        /// Least part of the assumed time for the context: that of models with 70 billion parameters. If the time for
-        /// prompts is overrated, the context would otherwise seem to take none.
-        const CONTEXT_MIN: f64 = 0.25;
+        /// Least part of the assumed time for the context, chosen in the simulator. If the time for prompts is overrated,
+        /// the context would otherwise seem to take none.
+        const CONTEXT_MIN: f64 = 0.5;
         let mut sum = Self::default();
         // Endpoints may differ in speed, so only the differences at each of them show the effects of context and prompts.
         for pace in all.filter(|pace| pace.observations > 0.0) {
@@ -153,10 +151,8 @@ impl Pace {
             return priors.step();
         }
         let [seconds, context, work] = [sum.seconds, sum.context, sum.work].map(|total| total / sum.weight);
-        let prompt = match prefill {
-            Some(prefill) => prefill.recip().min(BY_FIRST_TOKENS_MAX * seconds / work),
-            None => sum.prompt(priors.step_of(seconds, context, work)).min(SHARE_MAX * seconds / work),
-        };
+        let prompt = prefill.map_or_else(|| sum.prompt(priors.step_of(seconds, context, work)), f64::recip);
+        let prompt = prompt.min(SHARE_MAX * seconds / work);
         let rest = seconds - prompt * work;
         let assumed = priors.step_of(rest, context, 0.0).each;
         let believed = sum.belief_in_each();

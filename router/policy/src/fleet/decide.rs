@@ -241,7 +241,9 @@ impl Fleet {
         let prior = Rate::prior(self.priors.prefill_tokens_per_second).tokens_per_second();
         let measured = Rate::common(snapshots.iter().map(|snapshot| &snapshot.rates.prefill), prior);
         let known = measured.or(self.priors.set_prefill());
-        let step = Pace::common(snapshots.iter().map(|snapshot| &snapshot.pace), &self.priors, known);
+        // First tokens may have waited behind prompts of other routers. That error would be a far larger one of the step.
+        let sure = known.filter(|_| snapshots.iter().all(|snapshot| snapshot.of_others == 0));
+        let step = Pace::common(snapshots.iter().map(|snapshot| &snapshot.pace), &self.priors, sure);
         let answered = || snapshots.iter().any(|snapshot| snapshot.has_answered).then_some(step);
         let tokens_per_second = known.unwrap_or_else(|| self.priors.prefill_by(answered()));
         let mean_in_flight = mean_in_flight(snapshots);
