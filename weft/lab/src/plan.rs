@@ -289,7 +289,7 @@ mod tests {
         let span = Duration::from_secs(60);
         let length_scale = 0.1;
         let mix = Mix { chat: 1.0, tool: 0.0, agent: 0.0 };
-        let shape = Shape { seed: 3, requests: 600, span, length_scale, block_tokens: 64, mix };
+        let shape = Shape { seed: 1, requests: 600, span, length_scale, block_tokens: 64, mix };
         workload::write(&trace, &generate(&shape)).unwrap();
         let options = "--trace-block-tokens 64 --like-up --device-tokens 14000 --host-memory 1GiB,4MiB --disk 0B,1GB";
         let report = plan(&trace, options).unwrap();
@@ -300,7 +300,7 @@ mod tests {
         let without = report.without_weft.hit_rate;
         let infinite = report.infinite_cache.unwrap();
         assert!(without < hit_rate(little) && hit_rate(little) + 0.02 < hit_rate(much), "{report}");
-        assert!(hit_rate(little) + 0.005 < hit_rate(with_disk), "{report}");
+        assert!(hit_rate(little) + 0.01 < hit_rate(with_disk), "{report}");
         assert!((infinite - 0.02..=infinite + 1e-9).contains(&hit_rate(much)), "{report}");
         assert!(much.gpus_needed + much.gpus_saved == report.gpus && report.gpus == 4, "{report}");
         let json = serde_json::to_value(&report).unwrap();
