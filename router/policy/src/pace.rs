@@ -121,7 +121,8 @@ impl Pace {
 
     /// The same with the products taken about the means: variances and covariances, times the weight.
     fn centred(&self) -> Self {
-        let (context, work) = (self.context / self.weight, self.work / self.weight);
+        let context = self.context / self.weight;
+        let work = self.work / self.weight;
         Self {
             context_squared: (self.context_squared - context * self.context).max(0.0),
             context_seconds: self.context_seconds - context * self.seconds,
@@ -143,7 +144,7 @@ impl Pace {
         const CONTEXT_MIN: f64 = 0.5;
         let mut sum = Self::default();
         // Endpoints may differ in speed, so only the differences at each of them show the effects of context and prompts.
-        for pace in all.filter(|pace| pace.observations > 0.0) {
+        for pace in all.filter(|pace| pace.weight > 0.0) {
             sum.add(pace.centred());
         }
         // Without observations for some minutes, nothing is known.
@@ -176,7 +177,9 @@ impl Pace {
         let in_each = self.belief_in_each();
         let in_prompt = self.weight / self.observations * ASSUMED_WORK.powi(2);
         // The two normal equations, solved by Cramer's rule.
-        let (context, work, both) = (self.context_squared + in_each, self.work_squared + in_prompt, self.work_context);
+        let context = self.context_squared + in_each;
+        let work = self.work_squared + in_prompt;
+        let both = self.work_context;
         let by_context = self.context_seconds + in_each * assumed.each;
         let by_work = self.work_seconds + in_prompt * assumed.prompt;
         let prompt = (context * by_work - both * by_context) / (context * work - both.powi(2));

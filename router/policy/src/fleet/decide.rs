@@ -446,10 +446,12 @@ struct Shortlist<'c> {
 }
 
 impl Shortlist<'_> {
-    /// Keeps the endpoints whose `key` is at most `tie` above the lowest.
+    /// Keeps the endpoints whose `key` is at most `tie` above the lowest. If no key is a number, all are kept: a wrong estimate
+    /// must not make the router refuse requests.
     fn least(mut self, key: impl Fn(&Considered) -> f64, tie: f64) -> Self {
         if self.indices.len() > 1 {
-            let of = |index: &usize| key(&self.considered[*index]);
+            // `min` turns NaN into infinity.
+            let of = |index: &usize| key(&self.considered[*index]).min(f64::INFINITY);
             let least = self.indices.iter().map(of).fold(f64::INFINITY, f64::min);
             self.indices.retain(|index| of(index) <= least + tie);
         }

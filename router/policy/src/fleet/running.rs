@@ -191,9 +191,9 @@ impl Running {
     }
 
     /// What has happened since the first token of an answer that has so many by now. `work`: that for all prompts so far.
-    /// `None`: it has not begun, or just now.
+    /// `None`: it has not begun, or just now, or was stopped: the totals may have begun anew meanwhile.
     pub(super) fn since_first_token(&self, ticket: Ticket, tokens: u32, work: f64) -> Option<Observation> {
-        let answer = self.answers.get(&ticket)?;
+        let answer = self.answers.get(&ticket).filter(|answer| !answer.was_stopped)?;
         let seconds = self.at.saturating_duration_since(answer.since).as_secs_f64();
         let context_tokens = (self.total.context_seconds - answer.then.context_seconds) / seconds;
         let steps = tokens.saturating_sub(1);
@@ -238,6 +238,21 @@ mod tests {
         running.delay(0.5);
         running.go_on(start + Duration::from_secs(2), &STEP);
         assert_eq!(running.generated().round(), 15.0, "its own prompt came before it");
+    }
+
+    #[test]
+    fn an_answer_that_was_stopped_shows_nothing() {
+        let start = Instant::now();
+        let mut running = Running::new(start);
+        running.begin(Ticket(1), 1000, 0.0, None);
+        running.go_on(start + Duration::from_secs(10), &STEP);
+        running.begin(Ticket(2), 1000, 0.0, Some(1000.0));
+        let (ticket, stopped) = running.preempt().unwrap();
+        running.end(Ticket(1));
+        running.resume(ticket, stopped);
+        running.go_on(start + Duration::from_secs(11), &STEP);
+        let seen = running.since_first_token(ticket, 16, 0.0);
+        assert!(seen.is_none(), "{seen:?}");
     }
 
     #[test]
