@@ -31,6 +31,8 @@ pub struct Traffic {
     pub long_one_in: u32,
     /// Mean number of tokens of an answer.
     pub answer_tokens: f64,
+    /// Their lengths are distributed exponentially, as all other lengths and times are; otherwise, all have the mean.
+    pub answers_vary: bool,
     /// Turns of a session.
     pub turns: u32,
     /// Mean time from an answer to the next turn, in seconds.
@@ -44,14 +46,7 @@ impl Traffic {
     pub const ALL: [Self; 8] = [
         Self { name: "one system prompt", ..Self::SINGLE },
         Self { name: "three applications", applications: &[0.7, 0.2, 0.1], long_one_in: 10, ..Self::SINGLE },
-        Self {
-            name: "growing chats",
-            turns: 10,
-            user_tokens: 150.0,
-            answer_tokens: 250.0,
-            think_s: 10.0,
-            ..Self::SINGLE
-        },
+        Self::CHATS,
         Self {
             name: "agents",
             system_tokens: 8_000,
@@ -64,9 +59,21 @@ impl Traffic {
         },
         Self { name: "documents", system_tokens: 200, document: Some((12_000, 8)), ..Self::SINGLE },
         Self { name: "long answers", system_tokens: 200, answer_tokens: 1_200.0, ..Self::SINGLE },
-        Self { name: "nothing in common", system_tokens: 0, user_tokens: 1_500.0, ..Self::SINGLE },
+        Self::UNRELATED,
         Self { name: "long system prompt", system_tokens: 6_000, ..Self::SINGLE },
     ];
+
+    pub(crate) const CHATS: Self = Self {
+        name: "growing chats",
+        turns: 10,
+        user_tokens: 150.0,
+        answer_tokens: 250.0,
+        think_s: 10.0,
+        ..Self::SINGLE
+    };
+
+    pub(crate) const UNRELATED: Self =
+        Self { name: "nothing in common", system_tokens: 0, user_tokens: 1_500.0, ..Self::SINGLE };
 
     const SINGLE: Self = Self {
         name: "",
@@ -76,6 +83,7 @@ impl Traffic {
         user_tokens: 75.0,
         long_one_in: 0,
         answer_tokens: 150.0,
+        answers_vary: true,
         turns: 1,
         think_s: 0.0,
         calls_tools: false,
@@ -146,7 +154,8 @@ impl Traffic {
             let new = exponential(dice, self.user_tokens) * if is_long { 10.0 } else { 1.0 };
             grown += new.max(8.0) as u32;
             let input_tokens = common + grown;
-            let output_tokens = exponential(dice, self.answer_tokens).max(1.0) as u32;
+            let varied = exponential(dice, self.answer_tokens);
+            let output_tokens = if self.answers_vary { varied } else { self.answer_tokens }.max(1.0) as u32;
             let think_s = exponential(dice, self.think_s);
             if turn >= over {
                 let name = |block: u32| self.block(number, application as u64, document, block);

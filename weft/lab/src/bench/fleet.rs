@@ -23,8 +23,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::ensure;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::json;
-use weft_route_sim::{NAMES, RandomFleet, Setup, Traffic, fleets};
+use weft_route_sim::{NAMES, RandomFleet, Setup, Traffic, Variation, Workload, fleets};
 
 use self::waits::{NEAR, Waits};
 use super::outcome::Bar;
@@ -61,6 +62,10 @@ pub(crate) struct FleetArgs {
     /// numbered, and always the same: `--only '#12 '` picks one.
     #[arg(long, value_name = "FLEETS", conflicts_with = "plot", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     random: Option<u64>,
+    /// Change every cell: sessions begin in bursts, every 15 s; all answers are equally long; half of the load is another
+    /// kind of traffic; or the engines have the speeds 0.5, 1.5 and 1.
+    #[arg(long, value_name = "VARIATION", value_parser = variations())]
+    with: Option<Variation>,
     /// Run the cells with real processes instead, in front of simulated engines: some minutes each. weft's policy is
     /// compared with `round-robin` and `least-requests`. An answer that is not streamed has its first token with the last.
     #[arg(long, requires = "only")]
@@ -91,12 +96,18 @@ pub(crate) struct FleetArgs {
     reserve_within: u64,
 }
 
+fn variations() -> impl TypedValueParser<Value = Variation> {
+    let named = |name: String| Variation::ALL.into_iter().find(|(known, _)| *known == name).ok_or("there is none");
+    PossibleValuesParser::new(Variation::ALL.map(|(name, _)| name)).try_map(named).map(|(_, variation)| variation)
+}
+
 /// One kind of traffic on one fleet.
 #[derive(Clone)]
 struct Cell {
     fleet: String,
     setup: Setup,
     traffic: Traffic,
+    variation: Option<Variation>,
     load: f64,
     span_max_s: f64,
     /// Large fleets run for a third of the time, and no runs are added.
@@ -117,6 +128,8 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
         Traffic::ALL.map(|traffic| format!("'{}'", traffic.name)).join(", ")
     );
     for cell in &mut cells {
+        cell.variation = args.with;
+        cell.setup = args.with.map_or(cell.setup, |variation| variation.setup(cell.setup));
         cell.setup.reserve_within = Duration::from_secs(args.reserve_within);
     }
     let FleetArgs { common, processes, jobs, peers, policy, seeds, .. } = args;
@@ -154,7 +167,8 @@ fn report(
 
 /// So many `random` cells, or those of the grid: with `is_quick`, only at the middle one of the loads.
 fn cells(random: Option<u64>, is_quick: bool, only: &[String], span_max_s: f64) -> Vec<Cell> {
-    let cell = |fleet, setup, traffic, load| Cell { fleet, setup, traffic, load, span_max_s, is_quick };
+    let cell =
+        |fleet, setup, traffic, load| Cell { fleet, setup, traffic, variation: None, load, span_max_s, is_quick };
     let mut cells = Vec::new();
     if let Some(count) = random {
         let fleets = (0..count).map(RandomFleet::numbered);
@@ -209,6 +223,14 @@ impl Cell {
         (REQUESTS / self.requests_per_s()).max(least_s).min(self.span_max_s)
     }
 
+    fn workload(&self, seed: u64) -> Workload {
+        let Self { traffic, setup, load, .. } = self;
+        match self.variation {
+            Some(variation) => variation.workload(traffic, setup, *load, self.span_s(), seed),
+            None => traffic.workload(setup, *load, self.span_s(), seed),
+        }
+    }
+
     fn waits(&self, others: &[String], seeds: u64) -> anyhow::Result<Waits> {
         let requests = self.requests_per_s() * self.span_s();
         let repeated = (REQUESTS / 2.0 / requests).ceil().clamp(1.0, REPEATED_MAX);
@@ -217,7 +239,7 @@ impl Cell {
         let mut wanted = seeds * repeated as u64;
         loop {
             for seed in runs.len() as u64..wanted {
-                let workload = self.traffic.workload(&self.setup, self.load, self.span_s(), seed);
+                let workload = self.workload(seed);
                 let figures = |name| Ok(Runs::one(name, &self.setup, &workload, seed)?.waits_s());
                 runs.push(std::iter::once("weft").chain(others.clone()).map(figures).collect::<anyhow::Result<_>>()?);
             }

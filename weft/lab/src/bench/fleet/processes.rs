@@ -106,7 +106,7 @@ async fn run(cell: &Cell, contenders: &[Contender<'_>], seed: u64, turns: &Turns
 
 /// The cell's requests, as chats: other routers find prefixes only in text.
 fn workload(cell: &Cell, seed: u64) -> anyhow::Result<Workload> {
-    let simulated = cell.traffic.workload(&cell.setup, cell.load, cell.span_s(), seed);
+    let simulated = cell.workload(seed);
     let mut rows = Vec::new();
     for first in simulated.requests.iter().filter(|request| request.first) {
         let timestamp = (first.after_s * 1e3) as u64;
