@@ -40,15 +40,17 @@ impl Weighed<'_, '_> {
         (FOR_EACH_LOST * lost::mean_seconds(&self.snapshots) * self.own_share()).min(SECONDS_MAX)
     }
 
-    /// Seconds more, behind prompts with so much work. The power was chosen in the simulator.
+    /// Seconds more, behind prompts with so much work. The power and the factor were chosen in the simulator.
     fn for_the_line(&self, work: u64) -> f64 {
+        /// With more, responses end sooner in overload, but the latest first tokens come later than without any reserve.
+        const FACTOR: f64 = 0.75;
         /// The loss is an estimate. This limits what a wrong one costs, relative to the time that those prompts take.
         const FACTOR_MAX: f64 = 4.0;
         // Other routers fill what this one reserves. Its line then grows, and must not make it reserve for longer.
         if self.snapshots.iter().any(|snapshot| snapshot.of_others > 0) {
             return 0.0;
         }
-        self.outlook.wasted.powi(2).min(FACTOR_MAX) * work as f64 / tokens_per_second(&self.snapshots)
+        (FACTOR * self.outlook.wasted.powi(2)).min(FACTOR_MAX) * work as f64 / tokens_per_second(&self.snapshots)
     }
 }
 
