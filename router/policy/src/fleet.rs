@@ -3,6 +3,7 @@
 //! [`Fleet::decide`] books a request at an endpoint. The caller then reports the request's first token, how many tokens
 //! its answer has, and its end. The fleet learns from all of them.
 
+mod batch;
 mod cache_size;
 mod decide;
 mod endpoint;
@@ -31,9 +32,9 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use weft_types::EndpointId;
 
+use self::batch::Batch;
 use self::cache_size::Probe;
 use self::endpoint::Endpoint;
-use self::speeds::Prefill;
 use self::waiting::Prompt;
 use crate::by_name::ByName;
 use crate::coming::Coming;
@@ -107,7 +108,7 @@ struct Routed {
     work_done: f64,
     /// Measurement from its first token, if the endpoint's speed is learnt only when the request ends: until then, the
     /// engine may report how many tokens it computed.
-    prefill: Option<Prefill>,
+    batch: Option<Batch>,
     /// What it shows of the size of the endpoint's cache.
     probe: Option<Probe>,
 }
@@ -151,21 +152,30 @@ impl Fleet {
         self.links.over(now, ticket);
         let Some(endpoint) = self.endpoints.get_mut(&routed.endpoint) else { return };
         let Some(took) = endpoint.first_token(now, ticket) else { return };
-        if self.priors.learn && !routed.behind_others {
-            let whole = now.saturating_duration_since(routed.routed);
-            let took = took.min(whole);
+        if !self.priors.learn {
+            return;
+        }
+        let whole = now.saturating_duration_since(routed.routed);
+        let took = took.min(whole);
+        endpoint.fade(now, &self.priors);
+        if !routed.behind_others {
+            endpoint.learn_loading(took, whole, routed, &self.priors);
             if let Some(probe) = &mut routed.probe {
                 probe.first_token(took, whole);
             }
-            if unsure_tokens > 0 {
-                // What another request there had cannot have been evicted.
-                let cached = [unsure_tokens, routed.shared_tokens.min(unsure_tokens)];
-                let computed = cached.map(|cached| routed.tokens.saturating_sub(cached));
-                routed.prefill = Some(Prefill { took, whole, computed });
-            } else {
-                let computed = [routed.terms.computed_tokens; 2];
-                endpoint.fade(now, &self.priors);
-                endpoint.learn(Prefill { took, whole, computed }, routed, &self.priors);
+        }
+        let computed = match unsure_tokens {
+            0 => [routed.terms.computed_tokens; 2],
+            // What another request there had cannot have been evicted.
+            unsure => [unsure, routed.shared_tokens.min(unsure)].map(|cached| routed.tokens.saturating_sub(cached)),
+        };
+        let work = computed.map(|tokens| self.priors.work(routed.tokens, tokens));
+        let mut next = Batch::of(routed, work, took, endpoint.step_seconds());
+        next.unsure = (unsure_tokens > 0).then_some(ticket);
+        for batch in endpoint.complete_batches(next) {
+            match batch.unsure.and_then(|ticket| self.requests.get_mut(&ticket)) {
+                Some(routed) => routed.batch = Some(batch),
+                None => endpoint.learn_computing(batch),
             }
         }
     }
@@ -173,8 +183,8 @@ impl Fleet {
     /// Reports how many tokens of a prompt the engine computed. This only replaces a guess; it has no effect otherwise.
     pub fn computed(&mut self, ticket: Ticket, tokens: u32) {
         let Some(routed) = self.requests.get_mut(&ticket) else { return };
-        if let Some(prefill) = &mut routed.prefill {
-            prefill.computed = [tokens; 2];
+        if let Some(batch) = &mut routed.batch {
+            batch.work = [self.priors.work(routed.tokens, tokens); 2];
         }
         if let Some(probe) = &mut routed.probe {
             probe.computed(tokens);
@@ -213,9 +223,9 @@ impl Fleet {
         let Some(routed) = self.requests.remove(&ticket) else { return };
         self.links.over(now, ticket);
         let Some(endpoint) = self.endpoints.get_mut(&routed.endpoint) else { return };
-        if let Some(prefill) = routed.prefill {
+        if let Some(batch) = routed.batch {
             endpoint.fade(now, &self.priors);
-            endpoint.learn(prefill, &routed, &self.priors);
+            endpoint.learn_computing(batch);
         }
         if let Some(probe) = &routed.probe {
             endpoint.cache_size.learn(probe);

@@ -13,7 +13,8 @@
 //! fetch(k)   = time to load cached tokens from the tiers of k's node, and from a peer what they lack
 //! prefill(k) = a step + adapter(k) + time to compute the new tokens
 //! answer(k)  = length · (empty step + time to read a token · (context that runs at k + prompt))
-//! others(k)  = (requests beside it at k + 1 + 2 · 8 · those that wait) · prefill(k)
+//! others(k)  = (requests beside it at k + 1 + 2 · 8 · those that wait) · (prefill(k) - a step)
+//!              + (requests at k + 1 + 2 · 8 · min(4, those that wait)) · a step
 //!              + knock-on · mean time of all endpoints to compute the new tokens
 //!              + requests at k · length · time to read a token · prompt
 //! full(k)    = 2 · haste · room(k) + displaces(k) · time to compute the new tokens
@@ -33,11 +34,11 @@
 //! - The first token counts eight times, because nobody can read before it. *Haste* is the least time for the answer at
 //!   any endpoint, divided by the least time for the first token, and at most 100. With it, a first token that comes 10 %
 //!   later costs about as much as an answer that takes 10 % longer, even if answers are long.
-//! - *Requests beside it* are those at k, but the fuller k is, the nearer to the most at any endpoint. Otherwise, long prompts
-//!   would gather where few requests run, and wait there for memory.
+//! - *Requests beside it* are as many as is usual for an endpoint with the speed of k, but at most twice those at k.
+//!   Otherwise, long prompts would gather where few requests run, and the answers there would be the slowest by far.
 //! - For each request that waits at k, two more are likely to wait behind this one: queues that have formed grow. *Those
 //!   that wait* are counted by the time that their prompts take, so a queue of a few long prompts counts like one of many
-//!   short ones.
+//!   short ones. In a long queue, prompts share their steps.
 //! - An answer that is delayed runs beside later ones, and delays them in turn. *Knock-on* is the mean number of requests at an
 //!   endpoint, times the mean time of a step for context and prompts, divided by that of an empty one (at most 10). So the
 //!   busier the fleet, the less do sessions move for a short wait.
@@ -70,7 +71,8 @@
 //!
 //! Everything that is not known is learnt from the answers: when their first tokens come, how long the others take while
 //! how much context runs and how many prompts are computed, how long answers get, and how much runs at an endpoint when a
-//! request waits there for no other reason. Endpoints of a model count as equally fast until their answers show a difference of a fifth. The first tokens of
+//! request waits there for no other reason. Endpoints of a model count as equally fast until their answers show a
+//! difference of a fifth, and one with slower steps as slower with prompts, until first tokens show that. The first tokens of
 //! non-streamed answers are never seen: they are assumed to come as predicted, as far as there is room, but not before that
 //! of a streamed answer ahead, and not after the end of one behind. Without any streams, the speed of prompts follows from
 //! how much longer answers take beside them. Until its [`Places`] are known, an endpoint with more requests than the others, and than any has

@@ -100,7 +100,7 @@ impl Pace {
         /// A pace has at most this many observations, since earlier ones lose weight.
         const OBSERVATIONS_MAX: f64 = 1.0 / (1.0 - Pace::KEPT);
         self.observations <= OBSERVATIONS_MAX
-            && (self.observations == 0.0 || self.weight > 0.0)
+            && (self.observations == 0.0) == (self.weight == 0.0)
             && self.sums_mut().iter().all(|sum| sum.is_finite() && **sum >= 0.0)
     }
 
@@ -186,15 +186,15 @@ impl Pace {
         prompt.max(assumed.prompt / FACTOR_MAX).min(assumed.prompt * FACTOR_MAX)
     }
 
-    /// The step of this endpoint: the common one, times how much slower it has been.
-    pub(crate) fn own(&self, common: Step) -> Step {
-        if self.observations <= 0.0 {
-            return common;
+    /// Factor by which the steps of this endpoint take longer than the `common` one.
+    pub(crate) fn slowness(&self, common: Step) -> f64 {
+        if self.weight <= 0.0 {
+            return 1.0;
         }
         let believed = Self::ASSUMED * self.weight / self.observations * common.empty;
         let expected = common.empty * self.weight + common.each * self.context + common.prompt * self.work;
         let factor = (self.seconds + believed) / (expected + believed);
-        if (factor - 1.0).abs() < EQUAL { common } else { common.times(factor) }
+        if (factor - 1.0).abs() < EQUAL { 1.0 } else { factor }
     }
 }
 
@@ -270,10 +270,10 @@ mod tests {
 
     #[test]
     fn equal_endpoints_stay_equal_and_a_slower_one_is_known_after_few_answers() {
-        let seconds = |all: &[Pace]| all.iter().map(|pace| pace.own(common(all)).seconds(1e4)).collect::<Vec<_>>();
-        let equal = seconds(&[seen(1.02, &[1e4, 2e4]), seen(1.0, &[3e4, 1e4]), Pace::default()]);
-        assert!(equal.iter().all(|one| *one == equal[0]), "{equal:?}");
-        let unequal = seconds(&[seen(1.0, &[1e4, 2e4]), seen(2.0, &[3e4, 1e4])]);
+        let slowness = |all: &[Pace]| all.iter().map(|pace| pace.slowness(common(all))).collect::<Vec<_>>();
+        let equal = slowness(&[seen(1.02, &[1e4, 2e4]), seen(1.0, &[3e4, 1e4]), Pace::default()]);
+        assert_eq!(equal, [1.0; 3]);
+        let unequal = slowness(&[seen(1.0, &[1e4, 2e4]), seen(2.0, &[3e4, 1e4])]);
         assert!(unequal[1] > 1.3 * unequal[0], "{unequal:?}");
     }
 
@@ -281,6 +281,6 @@ mod tests {
     fn an_endpoint_is_no_slower_for_getting_more_prompts() {
         let all = [0.0, 300.0].map(|more| beside_prompts(1.0, [(1e5, more), (1e5, more + 200.0)].repeat(10)));
         let common = common(&all);
-        assert_eq!(all.map(|pace| pace.own(common)), [common; 2]);
+        assert_eq!(all.map(|pace| pace.slowness(common)), [1.0; 2]);
     }
 }

@@ -74,7 +74,7 @@ impl Priors {
     }
 
     /// Speed of prompts in tokens per second, if it is set to another than the default. That holds until first tokens show it.
-    pub(crate) fn set_prefill(&self) -> Option<f64> {
+    pub(crate) fn configured_prefill(&self) -> Option<f64> {
         let is_set = !self.learn || self.prefill_tokens_per_second != Self::default().prefill_tokens_per_second;
         is_set.then(|| self.prefill_tokens_per_second.max(1.0))
     }
@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(speeds, [2_000.0, 25_000.0, 50_000.0]);
         assert_eq!(priors.prefill_by(None), 2_000.0, "nothing was answered yet");
         let set = Priors { prefill_tokens_per_second: 300.0, ..priors };
-        assert_eq!([priors.set_prefill(), set.set_prefill()], [None, Some(300.0)]);
+        assert_eq!([priors.configured_prefill(), set.configured_prefill()], [None, Some(300.0)]);
     }
 
     #[test]

@@ -19,8 +19,8 @@ pub(crate) struct Outlook {
     pub(crate) followers: f64,
     /// Answers that later requests with that prefix need not run beside, if an idle endpoint gets it, too.
     pub(crate) spared: f64,
-    /// Most requests at any endpoint.
-    pub(crate) most_in_flight: f64,
+    /// Mean over the endpoints of their requests, times their [`Standing::slowness`].
+    pub(crate) usual_load: f64,
     /// Least [`Crowding::places_taken`] at any endpoint, and at most 1.
     pub(crate) places_taken: f64,
     /// Share of their time in which the endpoints compute contexts that were evicted soon after their last use.
@@ -35,6 +35,8 @@ pub(crate) struct Standing {
     pub(crate) overlap: Overlap,
     pub(crate) rates: Rates,
     pub(crate) step: Step,
+    /// Factor by which that is longer than the common step of all endpoints.
+    pub(crate) slowness: f64,
     /// Requests that the endpoint is answering.
     pub(crate) in_flight: f64,
     /// Those of them that have no first token yet, as many as there would be if prompts were equally long at all
@@ -99,6 +101,9 @@ const FIRST_TOKEN: f64 = 8.0;
 /// Requests that will wait behind a prompt, for each one that waits now: a queue that has formed is likely to grow.
 const BEHIND: f64 = 2.0;
 
+/// Requests that wait, beyond which a further one shares its step with them. Chosen in the simulator.
+const SHARING_STEPS: f64 = 4.0;
+
 /// Weight of a token that is computed while memory is full, relative to the time that it takes.
 const EVICTS: f64 = 64.0;
 
@@ -138,7 +143,7 @@ pub(crate) fn score(outlook: &Outlook, standing: &Standing, priors: &Priors) -> 
 
 fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors) -> Terms {
     let Outlook { tokens, length, haste, prefix_tokens, followers, spared, .. } = *outlook;
-    let Outlook { most_in_flight, places_taken, wasted, knock_on, .. } = *outlook;
+    let Outlook { usual_load, places_taken, wasted, knock_on, .. } = *outlook;
     let Standing { overlap, rates, step, in_flight, context_tokens, crowding, adapter_seconds, links, .. } = standing;
     // The last token is always computed, even if it is cached.
     let device = overlap.device_tokens.min(tokens.saturating_sub(1));
@@ -165,14 +170,15 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let wait_seconds = standing.wait + room_seconds;
 
     let answer_seconds = length * step.seconds(context_tokens + f64::from(tokens));
-    let fullness = crowding.fill.min(1.0).powi(4);
-    // An endpoint that is full with few requests is no better for long prompts than one with many: they would wait for memory.
-    let beside = in_flight + fullness * (most_in_flight - in_flight).max(0.0);
+    // By the requests that are there now, long prompts would gather where few run, and make those answers slow.
+    let beside = (usual_load / standing.slowness).min(2.0 * in_flight);
     // One more request is counted for those that come while the prompt is computed.
     let delayed = beside + 1.0 + BEHIND * FIRST_TOKEN * standing.waiting;
+    let stepping = in_flight + 1.0 + BEHIND * FIRST_TOKEN * standing.waiting.min(SHARING_STEPS);
+    let delaying_seconds = delayed * (adapter_seconds + computing_seconds) + stepping * step.seconds(*context_tokens);
     // Steps take longer for all others, because they read its context, too.
     let reading_seconds = in_flight * length * step.each * f64::from(tokens);
-    let others_seconds = delayed * prefill_seconds + knock_on * f64::from(work) + reading_seconds;
+    let others_seconds = delaying_seconds + knock_on * f64::from(work) + reading_seconds;
     // Engines begin requests in order, so those behind it wait for room, too.
     let behind_seconds = BEHIND * haste * room_seconds;
     let first_weight = FIRST_TOKEN + haste;
@@ -180,7 +186,7 @@ fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors)
     let losing = (wasted / WASTED_MUCH).min(1.0);
     let evicts_any = if standing.is_near { 0.0 } else { EVICTS_ANY };
     let evicts_cache = if standing.is_fresh { 0.0 } else { (EVICTS_CONTEXTS * losing).max(evicts_any) };
-    let takes_room = (EVICTS * fullness).max(KEEPS_PLACES * places_taken.powi(2));
+    let takes_room = (EVICTS * crowding.fill.min(1.0).powi(4)).max(KEEPS_PLACES * places_taken.powi(2));
     let evicts_seconds = (evicts_cache + takes_room) * computing_seconds;
     // Of the memory that the request adds, this much is for a prefix that is in use elsewhere.
     let added_tokens = tokens.saturating_sub(standing.shared_tokens).max(1);
@@ -232,6 +238,7 @@ mod tests {
             overlap,
             rates,
             step: Step::of(0.0, 0.0),
+            slowness: 1.0,
             in_flight: 0.0,
             waiting: 0.0,
             context_tokens: 0.0,
@@ -254,7 +261,7 @@ mod tests {
         prefix_tokens: 0,
         followers: 0.0,
         spared: 0.0,
-        most_in_flight: 0.0,
+        usual_load: 0.0,
         places_taken: 0.0,
         wasted: 0.0,
         knock_on: 0.0,
@@ -292,7 +299,8 @@ mod tests {
         let source = |wait, in_flight| {
             let idle = standing(overlap, wait);
             let rates = Rates { peer: Rate::prior(700.0), ..idle.rates };
-            terms(&Standing { rates, in_flight, ..idle }).source
+            score(&Outlook { usual_load: in_flight, ..OUTLOOK }, &Standing { rates, in_flight, ..idle }, &priors())
+                .source
         };
         assert_eq!(source(0.0, 0.0), Source::Nothing);
         assert_eq!(source(3.0, 0.0), Source::Peer, "the queue hides it");
@@ -313,7 +321,8 @@ mod tests {
         let step = Step::of(0.05, 5e-7);
         let beside = |in_flight, context_tokens| {
             let overlap = Overlap { device_tokens: 4_000, ..Overlap::default() };
-            terms(&Standing { step, in_flight, context_tokens, ..standing(overlap, 0.0) })
+            let standing = Standing { step, in_flight, context_tokens, ..standing(overlap, 0.0) };
+            score(&Outlook { usual_load: in_flight, ..OUTLOOK }, &standing, &priors())
         };
         let alone = beside(0.0, 0.0);
         let busy = beside(20.0, 96_000.0);
@@ -361,13 +370,22 @@ mod tests {
     }
 
     #[test]
-    fn a_full_endpoint_spares_nobody_by_having_few_requests() {
-        let others = |fill, in_flight| {
-            let crowding = Crowding { fill, ..Crowding::default() };
-            let standing = Standing { crowding, in_flight, ..standing(Overlap::default(), 0.0) };
-            score(&Outlook { most_in_flight: 99.0, ..OUTLOOK }, &standing, &priors()).others_seconds
+    fn a_prompt_delays_as_many_as_are_usual_for_the_speed_unless_far_fewer_run() {
+        let delayed = |slowness, in_flight| {
+            let standing = Standing { slowness, in_flight, ..standing(Overlap::default(), 0.0) };
+            score(&Outlook { usual_load: 20.0, ..OUTLOOK }, &standing, &priors()).others_seconds / 4.0 - 1.0
         };
-        assert_eq!([others(0.0, 9.0), others(1.0, 9.0), others(0.0, 99.0)], [40.0, 400.0, 400.0]);
+        assert_eq!([30.0, 12.0, 3.0].map(|in_flight| delayed(1.0, in_flight)), [20.0, 20.0, 6.0]);
+        assert_eq!(delayed(2.0, 12.0), 10.0, "a slower endpoint usually has fewer");
+    }
+
+    #[test]
+    fn in_a_long_queue_a_prompt_adds_no_step() {
+        let for_steps = |waiting| {
+            let idle = Standing { waiting, ..standing(Overlap::default(), 0.0) };
+            (terms(&Standing { step: Step::of(1.0, 0.0), ..idle }).others_seconds - terms(&idle).others_seconds).round()
+        };
+        assert_eq!([0.0, 1.0, 4.0, 400.0].map(for_steps), [1.0, 17.0, 65.0, 65.0]);
     }
 
     #[test]

@@ -2,14 +2,26 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows where a test failed")]
 
-use weft_route_sim::{RandomFleet, rule, simulate};
+use weft_route_sim::{RandomFleet, Setup, Variation, Workload, rule, simulate};
 
 /// The four waiting times under weft's policy over several seeds, divided by those under another rule.
 fn beside(other: &str, number: u64, span_s: f64, seeds: u64) -> [f64; 4] {
     let RandomFleet { setup, traffic, load, .. } = RandomFleet::numbered(number);
     let workloads: Vec<_> = (0..seeds).map(|seed| traffic.workload(&setup, load, span_s, seed)).collect();
+    ratios(other, &setup, &workloads)
+}
+
+/// The same for the first minute, with a variation.
+fn varied(variation: Variation, other: &str, number: u64, seeds: u64) -> [f64; 4] {
+    let RandomFleet { setup, traffic, load, .. } = RandomFleet::numbered(number);
+    let setup = variation.setup(setup);
+    let workloads: Vec<_> = (0..seeds).map(|seed| variation.workload(&traffic, &setup, load, 60.0, seed)).collect();
+    ratios(other, &setup, &workloads)
+}
+
+fn ratios(other: &str, setup: &Setup, workloads: &[Workload]) -> [f64; 4] {
     let [ours, theirs] = ["weft", other].map(|name| {
-        let run = |workload| simulate(&setup, workload, &mut *rule(name, &setup, workload).unwrap(), 1).unwrap();
+        let run = |workload| simulate(setup, workload, &mut *rule(name, setup, workload).unwrap(), 1).unwrap();
         workloads.iter().map(|workload| run(workload).waits_s()).collect::<Vec<_>>()
     });
     let sum = |runs: &[[f64; 4]], figure: usize| runs.iter().map(|waits| waits[figure]).sum::<f64>();
@@ -56,4 +68,39 @@ fn documents_are_not_computed_twice_although_no_first_token_is_seen() {
 fn prompts_are_not_sent_into_queues_although_no_first_token_is_seen() {
     let [first, late, ..] = beside("gie", 1131, 60.0, 1);
     assert!(first < 1.1 && late < 1.1, "{first} {late}");
+}
+
+/// The first prompts are sent before any speed is known. If their queues went on to seem as long as was assumed then,
+/// documents would be computed a second time elsewhere.
+#[test]
+fn queues_are_predicted_anew_once_the_speed_is_known() {
+    let [first, _, last, _] = beside("gie", 1311, 60.0, 4);
+    assert!(first < 0.97 && last < 1.05, "{first} {last}");
+}
+
+/// Hundreds of short prompts wait. If each counted as a step for all the others, they would gather where steps are shortest.
+#[test]
+fn a_burst_of_short_prompts_is_spread_evenly() {
+    let ratios = varied(Variation::Bursts, "least-requests", 652, 1);
+    assert!(ratios.iter().all(|ratio| *ratio < 1.05), "{ratios:?}");
+}
+
+#[test]
+fn long_prompts_do_not_gather_at_one_engine() {
+    let [.., late] = varied(Variation::EqualAnswers, "least-requests", 177, 2);
+    assert!(late < 1.06, "{late}");
+}
+
+/// No first token shows that.
+#[test]
+fn an_engine_with_slow_answers_is_taken_to_be_slow_with_prompts() {
+    let [first, late, ..] = varied(Variation::UnequalEngines, "gie", 26, 3);
+    assert!(first < 1.0 && late < 1.0, "{first} {late}");
+}
+
+/// Their answers are further on, so they hold more tokens. No engine tells its memory.
+#[test]
+fn fast_engines_are_not_taken_to_run_out_of_memory_first() {
+    let [_, _, last, late] = varied(Variation::UnequalEngines, "least-requests", 690, 1);
+    assert!(last < 0.95 && late < 0.95, "{last} {late}");
 }

@@ -199,7 +199,7 @@ fn answers_in_one_piece_do_not_queue_at_one_engine_while_another_has_room() {
     let three = Setup { unstreamed: 1.0, ..fleet("3 L4") };
     let few_places = Setup { engine: Engine { requests: 16, ..three.engine }, ..three };
     for (setup, name, span_s) in [(three, "long answers", 900.0), (few_places, "nothing in common", 400.0)] {
-        let late = mostly_late_beside("least-requests", &setup, traffic(name), 1.2, span_s, 6);
+        let late = mostly_late_beside("least-requests", &setup, traffic(name), 1.2, span_s, 16);
         assert!(late < 1.12, "{name}: {late}");
     }
 }

@@ -73,6 +73,8 @@ pub(super) struct Snapshot<'c, 'a> {
     /// When a request there was last found to wait for longer than its prompt explains.
     pub(super) late: Option<Instant>,
     // The rest is known only when the endpoints have been compared.
+    /// [`Pace::slowness`].
+    pub(super) slowness: f64,
     pub(super) crowding: Crowding,
     pub(super) taken: Taken,
     /// As in [`Standing`].
@@ -156,7 +158,7 @@ impl Fleet {
         let mut least_first = f64::INFINITY;
         let mut least_step = f64::INFINITY;
         let mut prefix_tokens = 0;
-        let mut most_in_flight = 0;
+        let mut load = 0.0;
         let mut places_taken: f64 = 1.0;
         for snapshot in snapshots {
             let step = snapshot.duration_of_step();
@@ -165,7 +167,7 @@ impl Fleet {
             least_first = least_first.min(wait + step + computing);
             least_step = least_step.min(step);
             prefix_tokens = prefix_tokens.max(snapshot.shared_tokens);
-            most_in_flight = most_in_flight.max(snapshot.in_flight);
+            load += f64::from(snapshot.in_flight) * snapshot.slowness;
             places_taken = places_taken.min(snapshot.crowding.places_taken);
         }
         let haste = (length * least_step / least_first.max(Self::TIE_SECONDS)).min(Outlook::HASTE_MAX);
@@ -186,7 +188,7 @@ impl Fleet {
             prefix_tokens,
             followers,
             spared,
-            most_in_flight: most_in_flight.into(),
+            usual_load: load / snapshots.len() as f64,
             places_taken,
             wasted,
             knock_on: knock_on(snapshots),
@@ -225,6 +227,7 @@ impl Fleet {
             adapter_seconds: ask.adapter.map_or(0.0, |adapter| endpoint.adapters.load_seconds(adapter)),
             coming_tokens: own_coming.max(self.coming.tokens(now, &candidate.endpoint, &ask.beginning)),
             late: endpoint.late,
+            slowness: 1.0,
             crowding: Crowding::default(),
             taken: Taken::default(),
             is_fresh: false,
@@ -240,7 +243,7 @@ impl Fleet {
         const LONG_QUEUE_SECONDS: f64 = 1.0;
         let prior = Rate::prior(self.priors.prefill_tokens_per_second).tokens_per_second();
         let measured = Rate::common(snapshots.iter().map(|snapshot| &snapshot.rates.prefill), prior);
-        let known = measured.or(self.priors.set_prefill());
+        let known = measured.or(self.priors.configured_prefill());
         // First tokens may have waited behind prompts of other routers. That error would be a far larger one of the step.
         let sure = known.filter(|_| snapshots.iter().all(|snapshot| snapshot.of_others == 0));
         let step = Pace::common(snapshots.iter().map(|snapshot| &snapshot.pace), &self.priors, sure);
@@ -251,14 +254,17 @@ impl Fleet {
         let cache_size = CacheSize::of_all(snapshots.iter().map(|snapshot| snapshot.cache_size));
         let most_places = snapshots.iter().filter_map(|snapshot| snapshot.candidate.places).max();
         for snapshot in &mut *snapshots {
+            snapshot.slowness = snapshot.pace.slowness(step);
+            snapshot.step = step.times(snapshot.slowness);
+            // A GPU whose steps are slower computes prompts more slowly, too, unless its first tokens show otherwise.
+            let expected = tokens_per_second / snapshot.slowness;
             // First tokens in a queue with other routers' prompts show nothing. The few that came before it formed would
             // make equal endpoints look unequal for as long as it lasts.
             snapshot.rates.prefill = if snapshot.others_wait && snapshot.prompt_seconds > LONG_QUEUE_SECONDS {
-                Rate::prior(tokens_per_second)
+                Rate::prior(expected)
             } else {
-                snapshot.rates.prefill.among(tokens_per_second, prior)
+                snapshot.rates.prefill.among(expected, prior)
             };
-            snapshot.step = snapshot.pace.own(step);
             if let Some(endpoint) = self.endpoints.get_mut(&snapshot.candidate.endpoint) {
                 endpoint.set_speeds(snapshot.step, snapshot.rates.prefill);
                 let memory_tokens = endpoint.memory_tokens(snapshot.candidate, &cache_size);
@@ -300,6 +306,7 @@ impl Fleet {
             overlap: Overlap { device_tokens: kept_tokens.max(*coming_tokens), ..overlap },
             rates: *rates,
             step: snapshot.step,
+            slowness: snapshot.slowness,
             in_flight: snapshot.in_flight.into(),
             waiting,
             context_tokens: snapshot.context_tokens,
@@ -384,7 +391,7 @@ impl Fleet {
             may_block: snapshot.crowding.may_block,
             context_tokens: snapshot.context_tokens + f64::from(ask.tokens),
             work_done: endpoint.work.predicted(),
-            prefill: None,
+            batch: None,
             probe,
         };
         self.requests.insert(ticket, Box::new(routed));

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::batch::Batch;
 use super::cache_size::CacheSize;
 use super::freed::Freed;
 use super::held::Held;
@@ -28,6 +29,8 @@ pub(super) struct Endpoint {
     /// Learnt speeds, as of `at`.
     pub(super) rates: Rates,
     pub(super) pace: Pace,
+    /// Its last first tokens, if more may come with the same step.
+    pub(super) batch: Option<Batch>,
     at: Instant,
     /// Duration of its steps and speed of its prefill, as of the last decision.
     pub(super) step: Step,
@@ -76,6 +79,7 @@ impl Endpoint {
         Self {
             rates: Rates::new(priors),
             pace: Pace::default(),
+            batch: None,
             at: now,
             step: priors.step(),
             prefill: Rates::new(priors).prefill,
@@ -106,11 +110,12 @@ impl Endpoint {
     /// Lets time pass until now. `others`: requests of other routers there.
     pub(super) fn advance(&mut self, now: Instant, others: Load, priors: &Priors) {
         self.fade(now, priors);
+        self.learn_last_batch(now);
         self.others = others;
         let requests = f64::from(others.in_flight.saturating_sub(others.waiting));
         let tokens = others.held_tokens as f64 * requests / f64::from(others.in_flight.max(1));
-        self.running.advance(now, &self.step, Held { requests, tokens });
-        self.work.go_on(now, self.prefill.tokens_per_second());
+        self.go_on(now);
+        self.running.beside(Held { requests, tokens });
         self.work.beside(others.work_per_second);
         self.presume(now);
         self.waiting.beside(others.wait_seconds);
@@ -134,7 +139,7 @@ impl Endpoint {
     /// Takes the speeds that follow from comparing it with the other endpoints.
     pub(super) fn set_speeds(&mut self, step: Step, prefill: Rate) {
         self.step = step;
-        if prefill.tokens_per_second() > (1.0 + EQUAL) * self.prefill.tokens_per_second() {
+        if (prefill.tokens_per_second() / self.prefill.tokens_per_second() - 1.0).abs() > EQUAL {
             self.waiting.predict_anew(self.step_seconds(), &prefill);
         }
         self.prefill = prefill;
@@ -251,6 +256,7 @@ impl Endpoint {
             computed_tokens,
             work,
             prefill_seconds,
+            adapter_seconds: terms.adapter_seconds,
             computing_seconds: terms.adapter_seconds + self.prefill.seconds_for(work),
             evicted_seconds: self.prefill.seconds_for(priors.work(ask.tokens, guessed_tokens)),
             beginning: if terms.peer_tokens == 0 { ask.beginning.clone() } else { Beginning::default() },

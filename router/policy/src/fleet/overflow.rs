@@ -15,17 +15,17 @@ pub(super) struct Taken {
 }
 
 impl Taken {
-    /// Expected wait for memory, beyond that at an endpoint with the `mean` tokens, relative to the duration of an answer.
+    /// Expected wait for memory, beyond that with its `part` of all endpoints' tokens, relative to the duration of an answer.
     /// `most`: tokens that are known to fit.
-    fn wait(self, mean: f64, most: f64) -> f64 {
+    fn wait(self, part: f64, most: f64) -> f64 {
         /// Assumed to fit in any case: a few answers at an idle fleet are no risk.
         const TOKENS_MIN: f64 = 16_384.0;
         /// Chance that the memory ends soon after the most that was seen to fit. It and the powers below were chosen in the
         /// simulator, so that sessions, whose prompts take most of the memory, do not move for it.
         const CHANCE: f64 = 0.25;
         let most = most.max(self.tokens).max(TOKENS_MIN);
-        // So large a share of the answers has to end until it holds no more than the others.
-        let surplus = (self.tokens - mean).max(0.0) / most;
+        // So large a share of the answers has to end until it holds no more than its part.
+        let surplus = (self.tokens - part).max(0.0) / most;
         let growing = self.generated / self.tokens.max(1.0);
         CHANCE * (self.tokens / most).powi(8) * growing.powi(2) * surplus
     }
@@ -33,9 +33,12 @@ impl Taken {
 
 /// Adds that wait at the endpoints whose memory is unknown. `most`: as in [`Taken::wait`].
 pub(super) fn expect_overflow(snapshots: &mut [Snapshot<'_, '_>], most: f64) {
-    let mean = snapshots.iter().map(|snapshot| snapshot.taken.tokens).sum::<f64>() / snapshots.len() as f64;
+    let tokens: f64 = snapshots.iter().map(|snapshot| snapshot.taken.tokens).sum();
+    // A faster GPU usually has more memory, and frees it sooner.
+    let speeds: f64 = snapshots.iter().map(|snapshot| snapshot.slowness.recip()).sum();
     for snapshot in snapshots.iter_mut().filter(|snapshot| snapshot.crowding.fill == 0.0) {
-        snapshot.crowding.unseen_answers += snapshot.taken.wait(mean, most);
+        let part = tokens / speeds / snapshot.slowness;
+        snapshot.crowding.unseen_answers += snapshot.taken.wait(part, most);
     }
 }
 

@@ -104,7 +104,7 @@ impl Running {
 
     /// Lets the answers go on until now.
     pub(super) fn go_on(&mut self, now: Instant, step: &Step) {
-        /// Most of the time that is for a delay: answers go on between prompts.
+        /// Most of the time that is for a delay: answers go on between prompts. Chosen in the simulator.
         const DELAY_MAX: f64 = 0.7;
         let seconds = now.saturating_duration_since(self.at).as_secs_f64();
         if seconds > 0.0 {
@@ -119,9 +119,8 @@ impl Running {
         }
     }
 
-    /// The same, with these requests of other routers from now on.
-    pub(super) fn advance(&mut self, now: Instant, step: &Step, others: Held) {
-        self.go_on(now, step);
+    /// These requests of other routers run there from now on.
+    pub(super) fn beside(&mut self, others: Held) {
         self.others = others;
     }
 
@@ -216,12 +215,12 @@ mod tests {
         let at = |seconds: f64| start + Duration::from_secs_f64(seconds);
         let mut running = Running::new(start);
         running.begin(Ticket(1), 1000, 0.0, None);
-        running.advance(at(1.0), &STEP, Held::default());
+        running.go_on(at(1.0), &STEP);
         running.begin(Ticket(2), 1000, 0.0, None);
-        running.advance(at(2.0), &STEP, Held::default());
+        running.go_on(at(2.0), &STEP);
         let tokens = [running.context_tokens(0.0), running.generated()];
         assert_eq!(tokens.map(f64::round), [2030.0, 30.0], "20 and 10 tokens were generated");
-        running.advance(at(2.0), &STEP, Held { requests: 2.0, tokens: 500.0 });
+        running.beside(Held { requests: 2.0, tokens: 500.0 });
         assert_eq!(running.context_tokens(0.0).round(), 4060.0, "another router has as many there");
         running.end(Ticket(1));
         running.end(Ticket(2));
@@ -260,9 +259,9 @@ mod tests {
         let start = Instant::now();
         let mut running = Running::new(start);
         running.begin(Ticket(1), 1000, 5_000.0, None);
-        running.advance(start + Duration::from_secs(1), &STEP, Held::default());
+        running.go_on(start + Duration::from_secs(1), &STEP);
         running.begin(Ticket(2), 1000, 5_500.0, None);
-        running.advance(start + Duration::from_secs(2), &STEP, Held::default());
+        running.go_on(start + Duration::from_secs(2), &STEP);
         let seen = running.since_first_token(Ticket(1), 16, 5_500.0).unwrap();
         assert_eq!((seen.steps, seen.seconds, seen.work), (15, 2.0, 500.0));
         assert!((1500.0..1525.0).contains(&seen.context_tokens), "{seen:?}");

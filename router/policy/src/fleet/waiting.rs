@@ -33,6 +33,8 @@ pub(super) struct Prompt {
     pub(super) prefill_seconds: f64,
     /// Seconds of these for its adapter and its tokens. The rest is a step, which it shares with other prompts.
     pub(super) computing_seconds: f64,
+    /// Those for its adapter.
+    pub(super) adapter_seconds: f64,
     /// Seconds more, if the tokens that are only guessed to be cached have been evicted.
     pub(super) evicted_seconds: f64,
     /// Beginning of the prompt; empty if part of it is fetched, because others may then have their turn before it.
@@ -101,11 +103,11 @@ impl WaitingPrompts {
         }
     }
 
-    /// Predicts those whose answers are not streamed anew, since the endpoint is faster than it seemed. No first token
-    /// would end their queue, which would seem to last for as long as was predicted at first.
+    /// Predicts them anew, since the endpoint is faster or slower than it seemed. At the start, a queue would otherwise seem
+    /// many times longer than one that forms a moment later.
     pub(super) fn predict_anew(&mut self, step_seconds: f64, prefill: &Rate) {
-        for prompt in self.prompts.iter_mut().filter(|prompt| !prompt.streamed) {
-            prompt.computing_seconds = prefill.seconds_for(prompt.work);
+        for prompt in &mut self.prompts {
+            prompt.computing_seconds = prompt.adapter_seconds + prefill.seconds_for(prompt.work);
             prompt.prefill_seconds = step_seconds + prompt.computing_seconds;
         }
     }
