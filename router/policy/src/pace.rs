@@ -76,8 +76,13 @@ impl Pace {
     pub(crate) fn fade(&mut self, elapsed: Duration) {
         /// Time after which an observation counts for a third: longer than long answers take.
         const SECONDS: f64 = 300.0;
+        /// Less is forgotten altogether: the sums would reach zero one by one, and their ratios be no numbers.
+        const OBSERVATIONS_MIN: f64 = 1e-9;
         if self.observations > 0.0 {
             self.keep((-elapsed.as_secs_f64() / SECONDS).exp());
+            if self.observations < OBSERVATIONS_MIN {
+                *self = Self::default();
+            }
         }
     }
 
@@ -275,6 +280,17 @@ mod tests {
         assert_eq!(equal, [1.0; 3]);
         let unequal = slowness(&[seen(1.0, &[1e4, 2e4]), seen(2.0, &[3e4, 1e4])]);
         assert!(unequal[1] > 1.3 * unequal[0], "{unequal:?}");
+    }
+
+    /// After some 62 hours, the sums would be too small for a float, each at another time.
+    #[test]
+    fn an_endpoint_that_was_idle_for_days_is_as_fast_as_the_others() {
+        for minutes in (3_600..3_900).step_by(5) {
+            let mut pace = seen(2.0, &[1e4]);
+            pace.fade(Duration::from_secs(600));
+            pace.fade(Duration::from_secs(60 * minutes));
+            assert_eq!((pace.slowness(TRUE), pace.is_valid()), (1.0, true), "{minutes}");
+        }
     }
 
     #[test]
