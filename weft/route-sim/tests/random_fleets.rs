@@ -104,3 +104,10 @@ fn fast_engines_are_not_taken_to_run_out_of_memory_first() {
     let [_, _, last, late] = varied(Variation::UnequalEngines, "least-requests", 690, 1);
     assert!(last < 0.95 && late < 0.95, "{last} {late}");
 }
+
+/// An answer ends every few steps, so no request is the next one for long.
+#[test]
+fn a_long_queue_of_short_prompts_shows_that_all_places_are_taken() {
+    let ratios = varied(Variation::Bursts, "least-requests", 1418, 1);
+    assert!(ratios.iter().all(|ratio| *ratio < 1.02), "{ratios:?}");
+}

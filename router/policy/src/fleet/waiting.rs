@@ -155,7 +155,9 @@ impl WaitingPrompts {
             tokens += prompt.computed_tokens;
             is_begun
         });
-        let most: f64 = in_step.chain([next]).map(|prompt| prompt.prefill_seconds + prompt.evicted_seconds).sum();
+        // With a step for each, a long queue of short prompts would never be late.
+        let behind = in_step.skip(1).map(|prompt| prompt.seconds_in_queue() + prompt.evicted_seconds).sum::<f64>();
+        let most = 2.0 * (next.prefill_seconds + next.evicted_seconds) + behind;
         (now > next.due + tolerated + Duration::from_secs_f64(most + self.others_seconds)).then_some(next)
     }
 
@@ -234,7 +236,7 @@ impl WaitingPrompts {
         for prompt in &mut self.prompts {
             let due = turn.max(prompt.loaded) + Duration::from_secs_f64(prompt.prefill_seconds);
             prompt.due = prompt.due.min(due);
-            turn += Duration::from_secs_f64(prompt.seconds_left(now));
+            turn += Duration::from_secs_f64(prompt.seconds_left(now).min(prompt.seconds_in_queue()));
         }
     }
 }
