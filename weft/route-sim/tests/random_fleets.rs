@@ -111,3 +111,10 @@ fn a_long_queue_of_short_prompts_shows_that_all_places_are_taken() {
     let ratios = varied(Variation::Bursts, "least-requests", 1418, 1);
     assert!(ratios.iter().all(|ratio| *ratio < 1.02), "{ratios:?}");
 }
+
+/// No engine tells its memory, and the answers will be ten times as long as their prompts.
+#[test]
+fn a_burst_does_not_all_go_where_least_memory_is_taken() {
+    let ratios = varied(Variation::Bursts, "least-requests", 264, 1);
+    assert!(ratios.iter().all(|ratio| *ratio < 1.05), "{ratios:?}");
+}

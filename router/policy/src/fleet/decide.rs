@@ -275,7 +275,7 @@ impl Fleet {
                 snapshot.device_tokens =
                     endpoint.cached_tokens(ask, snapshot.candidate, snapshot.shared_tokens, &cache_size);
                 snapshot.crowding = endpoint.crowding(ask.tokens - snapshot.shared_tokens, length, &seen);
-                snapshot.taken = endpoint.taken();
+                snapshot.taken = endpoint.taken(length);
                 if places.is_none() {
                     snapshot.crowding.unseen_answers += seen.unseen_wait(snapshot.in_flight.into(), mean_in_flight);
                 }

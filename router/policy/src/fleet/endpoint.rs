@@ -198,9 +198,11 @@ impl Endpoint {
         Held { requests, tokens: tokens + Self::SLACK_TOKENS * requests }
     }
 
-    /// The KV memory that they take.
-    pub(super) fn taken(&self) -> Taken {
-        Taken { tokens: self.held().tokens, generated: self.generated_by_all() }
+    /// The KV memory that they take. `length`: of an answer. Lengths vary so much that one which has run for a while has
+    /// about as much left as a new one.
+    pub(super) fn taken(&self, length: f64) -> Taken {
+        let Held { requests, tokens } = self.held();
+        Taken { tokens, generated: self.generated_by_all(), coming: requests * length }
     }
 
     /// Those of them that run.
