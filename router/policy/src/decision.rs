@@ -1,6 +1,6 @@
 //! Inputs and result of a routing decision.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use weft_types::{EndpointId, NodeId};
@@ -50,6 +50,8 @@ pub struct Candidate<'a> {
     pub usable: bool,
     /// Added to the endpoint's cost after it was full or late, so that others are preferred for a while.
     pub avoided: Duration,
+    /// When the last token of any answer came from the endpoint; `None`: none has.
+    pub last_token: Option<Instant>,
     /// The endpoint computes prompts for others, and answers requests only if no other endpoint can.
     pub prefills: bool,
     /// Leading tokens of the prompt in the endpoint's device memory.

@@ -40,6 +40,7 @@ use crate::by_name::ByName;
 use crate::coming::Coming;
 use crate::lengths::Lengths;
 use crate::links::Links;
+use crate::next_step::{MissedSteps, Phase};
 use crate::other_routers::OtherRouters;
 use crate::popular::Popular;
 use crate::{ComingPrompt, Load, Pace, Policy, Priors, Terms, Ticket};
@@ -58,6 +59,7 @@ pub struct Fleet {
     coming: Coming,
     lengths: Lengths,
     popular: Popular,
+    missed_steps: MissedSteps,
     /// When a request last waited at an endpoint for longer than its prompt explains, or took memory that is reserved.
     crowded: Option<Instant>,
     reserve_within: Duration,
@@ -96,6 +98,8 @@ struct Routed {
     alone: bool,
     /// The endpoint had other requests.
     beside_others: bool,
+    /// How far the step there had got; `None` if there was none.
+    phase: Option<Phase>,
     /// A fetch could begin at once.
     links_free: bool,
     /// Requests of other routers may have been ahead of it, so that the duration of its own prefill is unknown.
@@ -134,6 +138,7 @@ impl Fleet {
             coming: Coming::default(),
             lengths: Lengths::default(),
             popular: Popular::default(),
+            missed_steps: MissedSteps::default(),
             crowded: None,
             reserve_within: Duration::ZERO,
         }
@@ -162,6 +167,10 @@ impl Fleet {
             endpoint.learn_loading(took, whole, routed, &self.priors);
             if let Some(probe) = &mut routed.probe {
                 probe.first_token(took, whole);
+            }
+            let has_waited_only_for_a_step = routed.alone && !routed.may_block && routed.terms.fetch_seconds == 0.0;
+            if let Some(phase) = routed.phase.filter(|_| has_waited_only_for_a_step) {
+                self.missed_steps.observe(phase, whole.as_secs_f64(), routed.terms.prefill_seconds);
             }
         }
         let computed = match unsure_tokens {

@@ -8,7 +8,7 @@
 //! cost(k)    = first(k) + answer(k) + others(k) + full(k) - shared(k) + copies(k) + avoided(k)
 //!
 //! first(k)   = (8 + haste) · (max(wait(k), fetch(k)) + prefill(k))
-//! wait(k)    = rest of k's step + time to compute the prompts that wait at k, which share steps + room(k)
+//! wait(k)    = time until k's next step + time to compute the prompts that wait at k, which share steps + room(k)
 //! room(k)    = time until enough answers have ended at k: for a place, and for KV memory
 //! fetch(k)   = time to load cached tokens from the tiers of k's node, and from a peer what they lack
 //! prefill(k) = a step + adapter(k) + time to compute the new tokens
@@ -31,6 +31,7 @@
 //! - An engine computes in steps. Each one reads the weights of the model and the context of every running request, and
 //!   gives each of them a token. So an answer takes longer where much context runs, and adds to everybody else's time:
 //!   by its prompt once, and by its context with each step.
+//! - The tokens of streams show when the next step of k begins. Whether a request gets there in time for it is learnt.
 //! - The first token counts eight times, because nobody can read before it. *Haste* is the least time for the answer at
 //!   any endpoint, divided by the least time for the first token, and at most 100. With it, a first token that comes 10 %
 //!   later costs about as much as an answer that takes 10 % longer, even if answers are long.
@@ -105,6 +106,7 @@ mod holders;
 mod lengths;
 mod line;
 mod links;
+mod next_step;
 mod other_routers;
 mod pace;
 mod pauses;

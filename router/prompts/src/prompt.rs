@@ -223,6 +223,7 @@ impl Prompt {
                 node: served.node.clone(),
                 usable: avoided.is_some() && !except(&served.endpoint),
                 avoided: avoided.unwrap_or_default(),
+                last_token: served.endpoint.last_token(),
                 prefills: served.endpoint.prefill_role.computes_for_others(),
                 device_tokens: held.unwrap_or(0),
                 reported: served.endpoint.is_reported(),

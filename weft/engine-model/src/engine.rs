@@ -199,6 +199,14 @@ impl<B: Copy + Eq + Hash> Engine<B> {
         Some(self.speeds.seconds(&step.work, step.steps))
     }
 
+    /// When the step that runs after `elapsed` seconds began, counted from the first of those that are under way.
+    #[must_use]
+    pub fn step_began(&self, elapsed: f64) -> Option<f64> {
+        let step = self.step.as_ref()?;
+        let before = self.speeds.steps_within(&step.work, elapsed).clamp(1, step.steps) - 1;
+        Some(if before == 0 { 0.0 } else { self.speeds.seconds(&step.work, before) })
+    }
+
     /// Ends the step, and returns what the requests got.
     pub fn end(&mut self) -> &[Progress] {
         self.progress.clear();

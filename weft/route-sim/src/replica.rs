@@ -12,6 +12,8 @@ pub(crate) struct Replica {
     pub(crate) version: u64,
     /// Requests that have not ended, by router.
     pub(crate) in_flight: Vec<u32>,
+    /// Those of them that are streamed, and have a first token.
+    pub(crate) streams: Vec<u32>,
     pub(crate) backlog: Backlog,
     /// Time in which prompts were computed.
     pub(crate) busy_s: f64,

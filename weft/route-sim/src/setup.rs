@@ -25,6 +25,9 @@ pub struct Setup {
     pub peer_bytes_per_s: f64,
     /// Delay until the index is updated with stored and evicted blocks, in seconds.
     pub index_lag_s: f64,
+    /// Mean time from a router to an engine's scheduler and back, in seconds. Each request takes between half of it and one
+    /// and a half times as long.
+    pub latency_s: f64,
     /// Speed of prompts that weft's policy assumes until it has learnt the true one, as a multiple of that. `None`: a
     /// router's default, whatever the engines are.
     pub rate_error: Option<f64>,
@@ -204,6 +207,7 @@ impl Default for Setup {
             disk: None,
             peer_bytes_per_s: 0.0,
             index_lag_s: 0.0,
+            latency_s: 0.0,
             rate_error: Some(1.0),
             unstreamed: 0.0,
             routers: 1,

@@ -9,6 +9,8 @@ pub enum Variation {
     Bursts,
     /// All answers are equally long, as in benchmarks. So the latest ones are those at the slowest engine.
     EqualAnswers,
+    /// The way to an engine's scheduler and back takes 5 ms on average, so requests miss steps that are about to begin.
+    Latency,
     /// Half of the load is another kind of traffic: growing chats, or beside those, prompts with nothing in common.
     MixedTraffic,
     /// The engines have the speeds 0.5, 1.5 and 1, in turn.
@@ -17,9 +19,10 @@ pub enum Variation {
 
 impl Variation {
     /// All of them, by their names in commands.
-    pub const ALL: [(&'static str, Self); 4] = [
+    pub const ALL: [(&'static str, Self); 5] = [
         ("bursts", Self::Bursts),
         ("equal-answers", Self::EqualAnswers),
+        ("latency", Self::Latency),
         ("mixed-traffic", Self::MixedTraffic),
         ("unequal-engines", Self::UnequalEngines),
     ];
@@ -27,7 +30,11 @@ impl Variation {
     /// The fleet with this variation.
     #[must_use]
     pub fn setup(self, setup: Setup) -> Setup {
-        if self == Self::UnequalEngines { Setup { factors: &[0.5, 1.5, 1.0], ..setup } } else { setup }
+        match self {
+            Self::Latency => Setup { latency_s: 0.005, ..setup },
+            Self::UnequalEngines => Setup { factors: &[0.5, 1.5, 1.0], ..setup },
+            Self::Bursts | Self::EqualAnswers | Self::MixedTraffic => setup,
+        }
     }
 
     /// [`Traffic::workload`] with this variation.
@@ -41,7 +48,7 @@ impl Variation {
                 let half = |traffic: &Traffic, seed| traffic.workload(setup, load / 2.0, span_s, seed);
                 together(half(traffic, seed), half(&other, !seed))
             }
-            Self::UnequalEngines => traffic.workload(setup, load, span_s, seed),
+            Self::Latency | Self::UnequalEngines => traffic.workload(setup, load, span_s, seed),
         }
     }
 }

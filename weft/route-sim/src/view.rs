@@ -91,6 +91,8 @@ pub struct EngineView {
     pub serves: bool,
     /// Requests that this router has routed there and that have not ended.
     pub in_flight: u32,
+    /// When the streams of this router there last got a token; `None`: it has none that have begun.
+    pub last_token_s: Option<f64>,
     /// Requests that run.
     pub running: u32,
     /// Requests that wait to run.

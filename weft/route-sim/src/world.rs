@@ -34,7 +34,7 @@ enum Event {
     Arrives(usize),
     /// A request that is held at this place of its router asks again, if it is still the first there.
     Asks(usize, LinePlace),
-    /// The loads of a request are done.
+    /// A request has reached its engine, and its loads are done.
     Loaded(usize),
     /// The steps of a replica end, if they still have this version.
     Ends(usize, u64),
@@ -127,6 +127,7 @@ impl<'a> World<'a> {
                 began_s: 0.0,
                 version: 0,
                 in_flight: vec![0; setup.routers],
+                streams: vec![0; setup.routers],
                 backlog: Backlog::default(),
                 busy_s: 0.0,
             }
@@ -158,6 +159,11 @@ impl<'a> World<'a> {
     /// Whether a router sees the request's first token. Multiples of the golden ratio spread the other requests evenly.
     fn streamed(&self, number: usize) -> bool {
         (number as f64 * 0.618_033_988_75).fract() >= self.setup.unstreamed
+    }
+
+    /// [`Setup::latency_s`] for one request. Multiples of the root of two spread them evenly.
+    fn latency_s(&self, number: usize) -> f64 {
+        self.setup.latency_s * (0.5 + (number as f64 * std::f64::consts::SQRT_2).fract())
     }
 
     fn total_blocks(&self, number: usize) -> usize {
@@ -196,7 +202,8 @@ impl<'a> World<'a> {
             }
         }
         let reach = local.max(fetched.end);
-        let loads = reach > device;
+        let latency_s = self.latency_s(number);
+        let is_delayed = reach > device || latency_s > 0.0;
         let expected_tokens = self.uncached(number, reach);
         let expected_s = self.compute_s(replica, number, reach);
         self.routed[number] = Routed {
@@ -210,8 +217,8 @@ impl<'a> World<'a> {
             after_tool: self.routed[number].after_tool,
             loads: [device..local, fetched],
         };
-        if loads {
-            self.schedule(ready_s, Event::Loaded(number));
+        if is_delayed {
+            self.schedule(ready_s + latency_s, Event::Loaded(number));
         }
         let turn = if self.setup.engine.by_priority { choice.turn } else { 0 };
         let target = &mut self.replicas[replica];
@@ -223,7 +230,7 @@ impl<'a> World<'a> {
             prompt_tokens: request.input_tokens,
             output_tokens: request.output_tokens,
             blocks: request.blocks.clone(),
-            loads,
+            loads: is_delayed,
         });
         self.wake(replica);
     }
@@ -318,7 +325,7 @@ impl<'a> World<'a> {
         let from = local.start;
         let to = local.end.max(fetched.end);
         // What host memory has need not be computed if it left the device meanwhile.
-        let from = if self.nodes.is_empty() { from } else { 0 };
+        let from = if self.nodes.is_empty() || from == to { from } else { 0 };
         self.replicas[replica].engine.loaded(number as u64, from..to);
         self.wake(replica);
     }
@@ -380,7 +387,7 @@ impl<'a> World<'a> {
     }
 
     fn first_token(&mut self, number: usize, sources: model::Sources, rule: &mut dyn Rule) {
-        let Routed { arrived_s, replica, expected_tokens, expected_s, ref loads, .. } = self.routed[number];
+        let Routed { arrived_s, router, replica, expected_tokens, expected_s, ref loads, .. } = self.routed[number];
         let request = &self.workload.requests[number];
         let from_peer = loads[1].len().min(sources.loaded);
         self.run.count(request, self.workload.block_tokens, sources, from_peer);
@@ -393,6 +400,7 @@ impl<'a> World<'a> {
         self.replicas[replica].backlog.remove(self.now_s, expected_tokens, expected_s);
         self.write_through(replica, &request.blocks);
         if self.streamed(number) {
+            self.replicas[replica].streams[router] += 1;
             rule.first_token(self.now_s, number);
         }
     }
@@ -414,6 +422,7 @@ impl<'a> World<'a> {
         let request = &self.workload.requests[number];
         self.run.answer_s.push(self.now_s - arrived_s);
         self.replicas[replica].in_flight[router] -= 1;
+        self.replicas[replica].streams[router] -= u32::from(self.streamed(number));
         if self.setup.tells_memory {
             rule.cached(number, cached_tokens);
         }

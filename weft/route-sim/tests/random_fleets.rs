@@ -118,3 +118,10 @@ fn a_burst_does_not_all_go_where_least_memory_is_taken() {
     let ratios = varied(Variation::Bursts, "least-requests", 264, 1);
     assert!(ratios.iter().all(|ratio| *ratio < 1.05), "{ratios:?}");
 }
+
+/// Prompts are short, so half of the time to a first token is the wait for a step.
+#[test]
+fn first_tokens_come_sooner_though_requests_miss_some_steps() {
+    let [first, late, last, _] = varied(Variation::Latency, "least-requests", 155, 2);
+    assert!(first < 0.93 && late < 1.0 && last < 1.02, "{first} {late} {last}");
+}

@@ -103,6 +103,8 @@ pub(super) struct Health {
     late_times: u32,
     /// When the endpoint last sent part of an answer.
     last_response: Option<Instant>,
+    /// The same for a part of a body. Engines send the head of a stream at once, but its tokens when a step ends.
+    last_token: Option<Instant>,
     /// When a request to the endpoint was last given up, if it has sent nothing since.
     given_up: Option<Instant>,
     /// Time for which requests that were given up had waited, since the endpoint last sent something, or since that
@@ -111,6 +113,12 @@ pub(super) struct Health {
 }
 
 impl Health {
+    /// The endpoint sent part of an answer: it does not hang.
+    fn responded(&mut self, now: Instant) {
+        (self.last_response, self.late_until, self.late_times) = (Some(now), None, 0);
+        (self.given_up, self.waited) = (None, Duration::ZERO);
+    }
+
     /// Whether the answer to a probe is overdue, and nothing else has come.
     fn is_overdue(&self, now: Instant) -> bool {
         self.silence.is_overdue(now, self.last_response)
@@ -196,8 +204,8 @@ impl Endpoint {
     pub fn replied(&self, now: Instant, status: Option<StatusCode>) {
         self.answers.count(status);
         let Some(status) = status else { return };
-        self.record_response(now);
         let mut health = self.health.lock();
+        health.responded(now);
         // An answer before that time does not count: a full endpoint still answers the requests that it has.
         health.full_until = health.full_until.filter(|until| now < *until);
         drop(health);
@@ -206,11 +214,16 @@ impl Endpoint {
         }
     }
 
-    /// Records that the endpoint sent part of an answer: it does not hang.
+    /// Records that the endpoint sent part of an answer's body: it does not hang.
     pub fn record_response(&self, now: Instant) {
         let mut health = self.health.lock();
-        (health.last_response, health.late_until, health.late_times) = (Some(now), None, 0);
-        (health.given_up, health.waited) = (None, Duration::ZERO);
+        health.responded(now);
+        health.last_token = Some(now);
+    }
+
+    /// When it last did that.
+    pub fn last_token(&self) -> Option<Instant> {
+        self.health.lock().last_token
     }
 
     /// When the endpoint last sent part of an answer.
@@ -469,6 +482,16 @@ mod tests {
         assert_eq!(endpoint.probed(Probe::Passed, now, 1), Change::Back);
         assert_eq!(endpoint.state(now), State::Healthy);
         assert_eq!(endpoint.record_error(), Endpoint::ERRORS_MAX, "one more is enough");
+    }
+
+    #[test]
+    fn the_head_of_an_answer_shows_that_it_is_alive_but_not_that_a_step_has_ended() {
+        let endpoint = endpoint();
+        let token = Instant::now();
+        let head = token + Duration::from_millis(5);
+        endpoint.record_response(token);
+        endpoint.replied(head, Some(StatusCode::OK));
+        assert_eq!([endpoint.last_token(), endpoint.last_response()], [Some(token), Some(head)]);
     }
 
     #[test]

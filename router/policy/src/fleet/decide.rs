@@ -13,6 +13,7 @@ use super::overflow::{Taken, expect_overflow};
 use super::seen::Seen;
 use super::{Fleet, Routed};
 use crate::holders::Holders;
+use crate::next_step::Phase;
 use crate::rate::{Rate, Rates};
 use crate::score::{Crowding, Outlook, Standing, score};
 use crate::step::Step;
@@ -51,8 +52,8 @@ pub(super) struct Snapshot<'c, 'a> {
     prompt_seconds: f64,
     /// Tokens of context that run there.
     context_tokens: f64,
-    /// Seconds that are left of the step that is under way.
-    step_seconds: f64,
+    /// How far its step has got; `None` if it is idle.
+    phase: Option<Phase>,
     /// Whether a first token has ever come from it, or a request there has ended in any way.
     has_answered: bool,
     /// Whether requests of other routers wait there.
@@ -215,7 +216,7 @@ impl Fleet {
             waiting: endpoint.waiting.count().saturating_add(others.waiting),
             context_tokens: endpoint.context_tokens(ask.tokens.into()),
             prompt_seconds,
-            step_seconds: endpoint.rest_of_step(now),
+            phase: endpoint.phase(now, candidate.last_token),
             has_answered: endpoint.stepped.is_some(),
             others_wait: others.waiting > 0,
             others_seconds: others.wait_seconds,
@@ -310,7 +311,7 @@ impl Fleet {
             in_flight: snapshot.in_flight.into(),
             waiting,
             context_tokens: snapshot.context_tokens,
-            wait: snapshot.prompt_seconds + snapshot.step_seconds,
+            wait: snapshot.prompt_seconds + snapshot.phase.map_or(0.0, |phase| self.missed_steps.wait(phase)),
             crowding: *crowding,
             is_fresh: snapshot.is_fresh,
             is_near: near == Some(&candidate.endpoint),
@@ -386,6 +387,7 @@ impl Fleet {
             routed: now,
             alone,
             beside_others: snapshot.in_flight > 0,
+            phase: snapshot.phase,
             links_free,
             behind_others: snapshot.others_wait || snapshot.others_seconds > BLURS * terms.prefill_seconds,
             may_block: snapshot.crowding.may_block,

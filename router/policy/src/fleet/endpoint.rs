@@ -18,6 +18,7 @@ use super::waiting::{Prompt, WaitingPrompts};
 use super::work::Work;
 use crate::adapters::Adapters;
 use crate::copies::Copies;
+use crate::next_step::Phase;
 use crate::rate::{Rate, Rates};
 use crate::score::Crowding;
 use crate::step::{EQUAL, Step};
@@ -178,16 +179,15 @@ impl Endpoint {
         self.step.seconds(self.context_tokens(0.0))
     }
 
-    /// Seconds that are left of the step that is under way: half of it, unless it was seen to begin.
-    pub(super) fn rest_of_step(&self, now: Instant) -> f64 {
+    /// How far its step has got; `None` if it is idle. `last_token`: as in [`Candidate`](crate::Candidate).
+    pub(super) fn phase(&self, now: Instant, last_token: Option<Instant>) -> Option<Phase> {
         if self.in_flight == 0 && self.others.in_flight == 0 {
-            return 0.0;
+            return None;
         }
-        let step = self.step_seconds();
-        // Prompts make it longer, and those of other routers are not known at once.
-        let longest = if self.waiting.count() > 0 || self.others.in_flight > 0 { 2.0 * step } else { step };
-        let since = self.stepped.map(|stepped| now.saturating_duration_since(stepped).as_secs_f64());
-        since.filter(|since| *since < longest).map_or(step / 2.0, |since| (step - since).max(0.0))
+        let step_seconds = self.step_seconds();
+        let since = self.stepped.max(last_token).map(|began| now.saturating_duration_since(began).as_secs_f64());
+        let left_seconds = since.map(|since| step_seconds - since).filter(|left| *left > 0.0);
+        Some(Phase { step_seconds, left_seconds })
     }
 
     /// All requests there, including those of other routers.

@@ -109,24 +109,46 @@ fn an_endpoint_whose_answers_are_slower_gets_fewer() {
     assert!(counts[0] > 0 && 3 * counts[0] < 2 * counts[1], "{counts:?}");
 }
 
-/// A step takes 50 ms, or up to twice that if another router may have sent prompts.
+/// A step takes 50 ms.
 #[test]
 fn a_request_waits_for_the_rest_of_a_step_unless_the_endpoint_is_idle() {
-    let wait_ms = |goes_on: bool, of_others, after_seconds| {
+    let wait_ms = |goes_on: bool, after_seconds| {
         let mut world = World::new(1);
         let (_, ticket) = world.send(Some(0.1));
         if !goes_on {
             world.fleet.ended(world.now, ticket);
         }
         world.pass(after_seconds);
-        let others = Load { in_flight: of_others, ..Load::default() };
-        world.fleet.update_remote_load(world.now, 1, vec![(world.endpoints[0].endpoint.clone(), others)]);
         let decision = world.fleet.decide(world.now, &crate::ask(100), &world.endpoints, 0).unwrap();
         (decision.terms().wait_seconds * 1e3).floor()
     };
-    assert_eq!([0.02, 0.07, 1.0].map(|seconds| wait_ms(true, 0, seconds)), [30.0, 25.0, 25.0]);
-    assert_eq!([0.07, 0.15].map(|seconds| wait_ms(true, 1, seconds)), [0.0, 25.0]);
-    assert_eq!(wait_ms(false, 0, 0.02), 0.0);
+    assert_eq!([0.02, 0.07, 1.0].map(|seconds| wait_ms(true, seconds)), [30.0, 25.0, 25.0]);
+    assert_eq!(wait_ms(false, 0.02), 0.0);
+}
+
+/// Steps take 50 ms. Those of the first endpoint have 6 ms left when a request comes, and those of the second 25 ms.
+#[test]
+fn a_request_goes_where_the_next_step_that_it_reaches_begins_first() {
+    let picked_at_last = |latency_seconds: f64| {
+        const LEFT_SECONDS: [f64; 2] = [0.006, 0.025];
+        let mut world = World::new(2);
+        assert_eq!(world.counts(10), [5, 5]);
+        let picked = [(); 10].map(|()| {
+            world.pass(0.2);
+            for (endpoint, left) in world.endpoints.iter_mut().zip(LEFT_SECONDS) {
+                endpoint.last_token = Some(world.now - Duration::from_secs_f64(0.05 - left));
+            }
+            let (picked, ticket) = world.send(None);
+            let missed = if LEFT_SECONDS[picked] < latency_seconds { 0.05 } else { 0.0 };
+            world.pass(LEFT_SECONDS[picked] + missed + 0.07);
+            world.fleet.first_token(world.now, ticket);
+            world.fleet.ended(world.now, ticket);
+            picked
+        });
+        picked[5..].to_vec()
+    };
+    assert_eq!(picked_at_last(0.001), [0; 5]);
+    assert_eq!(picked_at_last(0.015), [1; 5]);
 }
 
 /// The first endpoint has eight places, as with `--max-num-seqs 8`.

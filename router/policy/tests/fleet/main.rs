@@ -37,6 +37,7 @@ fn candidate(name: &str) -> Candidate<'static> {
         node: None,
         usable: true,
         avoided: Duration::ZERO,
+        last_token: None,
         prefills: false,
         device_tokens: 0,
         reported: true,

@@ -62,8 +62,8 @@ pub(crate) struct FleetArgs {
     /// numbered, and always the same: `--only '#12 '` picks one.
     #[arg(long, value_name = "FLEETS", conflicts_with = "plot", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     random: Option<u64>,
-    /// Change every cell: sessions begin in bursts, every 15 s; all answers are equally long; half of the load is another
-    /// kind of traffic; or the engines have the speeds 0.5, 1.5 and 1.
+    /// Change every cell: sessions begin in bursts, every 15 s; all answers are equally long; the way to an engine and
+    /// back takes 5 ms; half of the load is another kind of traffic; or the engines have the speeds 0.5, 1.5 and 1.
     #[arg(long, value_name = "VARIATION", value_parser = variations())]
     with: Option<Variation>,
     /// Run the cells with real processes instead, in front of simulated engines: some minutes each. weft's policy is
@@ -119,6 +119,10 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
     for name in &args.policy {
         ensure!(NAMES.contains(&name.as_str()), "there is no policy '{name}': expected some of {}", NAMES.join(", "));
     }
+    ensure!(
+        !(args.processes && args.with == Some(Variation::Latency)),
+        "real processes have only the latency of this machine: leave out `--with latency` or `--processes`"
+    );
     let seconds = args.seconds.unwrap_or(if args.processes { 60 } else { 600 });
     let mut cells = cells(args.random, args.common.quick, &args.only, seconds.into());
     ensure!(

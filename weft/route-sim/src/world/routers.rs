@@ -78,15 +78,17 @@ impl World<'_> {
     }
 
     fn view(&self, replica: usize, router: usize, number: usize) -> EngineView {
-        let Replica { engine, in_flight, backlog, .. } = &self.replicas[replica];
+        let Replica { engine, began_s, in_flight, streams, backlog, .. } = &self.replicas[replica];
         let prompt = self.workload.reusable(&self.workload.requests[number]);
         let held = self.index.device(replica, prompt);
         let on_node = self.index.node(self.setup.node(replica), prompt);
         let shared = prompt[..held].iter().take_while(|block| engine.uses(block)).count();
         let capacity_blocks = self.setup.engine.limits(self.workload.block_tokens).blocks;
+        let step_began_s = engine.step_began(self.now_s - began_s).map(|seconds| began_s + seconds);
         EngineView {
             serves: self.setup.serves(replica, self.now_s),
             in_flight: in_flight[router],
+            last_token_s: step_began_s.filter(|_| streams[router] > 0),
             running: u32::try_from(engine.running()).unwrap_or(u32::MAX),
             queued: u32::try_from(engine.waiting()).unwrap_or(u32::MAX),
             waiting_tokens: backlog.tokens,
