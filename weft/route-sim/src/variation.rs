@@ -9,7 +9,7 @@ pub enum Variation {
     Bursts,
     /// All answers are equally long, as in benchmarks. So the latest ones are those at the slowest engine.
     EqualAnswers,
-    /// The way to an engine's scheduler and back takes 5 ms on average, so requests miss steps that are about to begin.
+    /// The way to an engine's scheduler and back takes 20 ms on average, so requests miss steps that are about to begin.
     Latency,
     /// Half of the load is another kind of traffic: growing chats, or beside those, prompts with nothing in common.
     MixedTraffic,
@@ -31,7 +31,7 @@ impl Variation {
     #[must_use]
     pub fn setup(self, setup: Setup) -> Setup {
         match self {
-            Self::Latency => Setup { latency_s: 0.005, ..setup },
+            Self::Latency => Setup { latency_s: 0.02, ..setup },
             Self::UnequalEngines => Setup { factors: &[0.5, 1.5, 1.0], ..setup },
             Self::Bursts | Self::EqualAnswers | Self::MixedTraffic => setup,
         }

@@ -123,5 +123,19 @@ fn a_burst_does_not_all_go_where_least_memory_is_taken() {
 #[test]
 fn first_tokens_come_sooner_though_requests_miss_some_steps() {
     let [first, late, last, _] = varied(Variation::Latency, "least-requests", 155, 2);
-    assert!(first < 0.93 && late < 1.0 && last < 1.02, "{first} {late} {last}");
+    assert!(first < 0.96 && late < 1.0 && last < 1.02, "{first} {late} {last}");
+}
+
+/// Most prompts take less time than the way to an engine. One that got some short ones would look slow, and get only those.
+#[test]
+fn latency_is_not_taken_for_slow_prompts() {
+    let [.., last, late] = varied(Variation::Latency, "least-requests", 339, 1);
+    assert!(last < 1.01 && late < 1.03, "{last} {late}");
+}
+
+/// All places are taken, and an answer ends every few steps.
+#[test]
+fn requests_that_are_held_reach_an_engine_before_a_place_is_free() {
+    let [first, ..] = varied(Variation::Latency, "least-requests", 234, 1);
+    assert!(first < 1.01, "{first}");
 }

@@ -88,9 +88,10 @@ impl Endpoint {
             [_, latest] if seconds >= latest => most,
             _ => return,
         };
-        // When a first token comes depends on the steps around it, which would drown less than a step of computing.
-        let step = self.step_seconds();
-        if self.prefill.seconds_for(work) >= step || seconds > Self::LATE_STEPS * step {
+        // When a first token comes also depends on the steps around it, and on the latency. These would drown a short prompt:
+        // an endpoint that got some would look slow, and get only short ones from then on.
+        let noise_seconds = self.step_seconds().max(Self::LATENCY_SECONDS);
+        if self.prefill.seconds_for(work) >= noise_seconds || seconds > self.tolerated_seconds() {
             let seconds = if beside_others { seconds.min(self.credible_seconds(work)) } else { seconds };
             self.rates.prefill.observe(work, Duration::from_secs_f64(seconds));
         }

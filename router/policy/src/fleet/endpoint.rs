@@ -73,7 +73,10 @@ impl Endpoint {
     /// empty. Two of vLLM's blocks of 16 tokens.
     pub(super) const SLACK_TOKENS: f64 = 32.0;
     /// A first token may be late by so many steps before the endpoint counts as full.
-    pub(super) const LATE_STEPS: f64 = 4.0;
+    const LATE_STEPS: f64 = 4.0;
+    /// The way to an engine's scheduler and back may take so long, however fast its steps are: through the network, and a
+    /// server that parses and tokenises for many requests at once.
+    pub(super) const LATENCY_SECONDS: f64 = 0.1;
 
     /// An endpoint without any measurements.
     pub(super) fn new(now: Instant, priors: &Priors) -> Self {
@@ -146,10 +149,14 @@ impl Endpoint {
         self.prefill = prefill;
     }
 
+    /// Time by which a first token may be late without any fault of the endpoint.
+    pub(super) fn tolerated_seconds(&self) -> f64 {
+        Self::LATE_STEPS * self.step_seconds() + Self::LATENCY_SECONDS
+    }
+
     /// Takes note if the next first token is later than the prompts there explain.
     fn find_late(&mut self, now: Instant) {
-        let tolerated = Self::LATE_STEPS * self.step_seconds();
-        let tolerated = Duration::try_from_secs_f64(tolerated).unwrap_or(Duration::MAX);
+        let tolerated = Duration::try_from_secs_f64(self.tolerated_seconds()).unwrap_or(Duration::MAX);
         let Some(late) = self.waiting.late(now, tolerated) else { return };
         self.late = Some(now);
         let running = self.held_by_running();

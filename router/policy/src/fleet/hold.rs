@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::Fleet;
 use super::decide::{Snapshot, Weighed, answering};
+use super::endpoint::Endpoint;
 use crate::score::Scarce;
 use crate::{Ask, Candidate, Considered, Hold, Policy, Waited};
 
@@ -73,7 +74,9 @@ fn are_full(now: Instant, weighed: &Weighed<'_, '_>, held: Duration) -> bool {
     // Other routers may not have found the endpoints full yet, and send requests that came later.
     let held_seconds = held.as_secs_f64() / weighed.own_share();
     let is_full = |(snapshot, one): (&Snapshot<'_, '_>, &Considered)| {
-        let tolerated = SHARE_AT_ENGINE * held_seconds + STEPS_MIN * snapshot.duration_of_step();
+        // A request has to be on its way before there is room.
+        let ahead = STEPS_MIN * snapshot.duration_of_step() + Endpoint::LATENCY_SECONDS;
+        let tolerated = SHARE_AT_ENGINE * held_seconds + ahead;
         snapshot.waiting > 0 && one.terms.room_seconds > tolerated
     };
     snapshots.iter().any(|snapshot| is_recent(now, snapshot.late)) && snapshots.iter().zip(considered).all(is_full)

@@ -63,7 +63,7 @@ pub(crate) struct FleetArgs {
     #[arg(long, value_name = "FLEETS", conflicts_with = "plot", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     random: Option<u64>,
     /// Change every cell: sessions begin in bursts, every 15 s; all answers are equally long; the way to an engine and
-    /// back takes 5 ms; half of the load is another kind of traffic; or the engines have the speeds 0.5, 1.5 and 1.
+    /// back takes 20 ms; half of the load is another kind of traffic; or the engines have the speeds 0.5, 1.5 and 1.
     #[arg(long, value_name = "VARIATION", value_parser = variations())]
     with: Option<Variation>,
     /// Run the cells with real processes instead, in front of simulated engines: some minutes each. weft's policy is
