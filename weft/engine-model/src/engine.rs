@@ -19,6 +19,9 @@ pub struct Limits {
     pub block_tokens: u32,
     /// Blocks of KV memory.
     pub blocks: usize,
+    /// Whether each step is planned during the one before, so that a request which arrives at a busy engine misses the next
+    /// step, too. On GPUs, that is the default of vLLM 0.32 (`--async-scheduling`) and of SGLang 0.5 (its overlap scheduler).
+    pub plans_ahead: bool,
 }
 
 /// A request. `B` is the name of a block: two blocks with the same name have the same tokens and the same prefix.
@@ -71,7 +74,10 @@ pub struct Engine<B> {
     /// In the order in which they began to run.
     running: Vec<Sequence<B>>,
     step: Option<Step>,
+    /// Counts arrivals of requests, and of the blocks that they waited for.
     arrived: u64,
+    /// That count when the last step began.
+    planned: u64,
     progress: Vec<Progress>,
 }
 
@@ -87,8 +93,9 @@ struct Step {
 #[derive(Debug)]
 struct Sequence<B> {
     request: Request<B>,
-    /// Number of requests that arrived before it.
+    /// [`Engine::arrived`] when it came, and when it was ready to run.
     arrival: u64,
+    ready: u64,
     /// Blocks that were loaded for it, by their position in the prompt.
     loaded: Range<usize>,
     /// Where it found its cached part when it first ran. What it finds of its own work after it was sent back to the queue
@@ -129,6 +136,7 @@ impl<B: Copy + Eq + Hash> Engine<B> {
             running: Vec::new(),
             step: None,
             arrived: 0,
+            planned: 0,
             progress: Vec::new(),
         }
     }
@@ -139,12 +147,13 @@ impl<B: Copy + Eq + Hash> Engine<B> {
         tokens.div_ceil(u64::from(self.limits.block_tokens)) <= self.memory.capacity() as u64
     }
 
-    /// Adds a request. It can run from the next step on.
+    /// Adds a request. It can run from the next step on that is not [planned](Limits::plans_ahead) yet.
     pub fn add(&mut self, request: Request<B>) {
         self.arrived += 1;
         let sequence = Sequence {
             request,
             arrival: self.arrived,
+            ready: self.arrived,
             loaded: 0..0,
             sources: None,
             computed: 0,
@@ -159,6 +168,8 @@ impl<B: Copy + Eq + Hash> Engine<B> {
     /// Reports that these blocks of a waiting request's prompt have come from elsewhere, by their position.
     pub fn loaded(&mut self, number: u64, blocks: Range<usize>) {
         if let Some(sequence) = self.waiting.iter_mut().find(|sequence| sequence.request.number == number) {
+            self.arrived += 1;
+            sequence.ready = self.arrived;
             sequence.loaded = blocks;
             sequence.request.loads = false;
         }
@@ -180,13 +191,15 @@ impl<B: Copy + Eq + Hash> Engine<B> {
         let mut work = Work::default();
         let mut budget = self.limits.step_tokens;
         let has_preempted = self.continue_running(&mut budget, &mut work);
+        let planned = std::mem::replace(&mut self.planned, self.arrived);
+        let known = if self.limits.plans_ahead && work.requests > 0 { planned } else { self.arrived };
         if !has_preempted {
-            self.admit(&mut budget, &mut work);
+            self.admit(known, &mut budget, &mut work);
         }
         if work.requests == 0 {
             return None;
         }
-        let steps = if work.prompt_tokens == 0 { self.steps_alike(most) } else { 1 };
+        let steps = if work.prompt_tokens == 0 && known == self.arrived { self.steps_alike(most) } else { 1 };
         self.step = Some(Step { steps, work });
         Some(self.speeds.seconds(&work, steps))
     }
@@ -321,11 +334,12 @@ impl<B: Copy + Eq + Hash> Engine<B> {
     }
 
     /// Lets waiting requests run, as far as there is room for their whole prompts (vLLM's `scheduler_reserve_full_isl`).
-    fn admit(&mut self, budget: &mut u32, work: &mut Work) {
+    /// `known`: [`Engine::arrived`] when the step was planned.
+    fn admit(&mut self, known: u64, budget: &mut u32, work: &mut Work) {
         let mut at = 0;
         while at < self.waiting.len() && *budget > 0 && self.running.len() < self.limits.requests as usize {
             let sequence = &mut self.waiting[at];
-            if sequence.request.loads {
+            if sequence.request.loads || sequence.ready > known {
                 at += 1;
                 continue;
             }

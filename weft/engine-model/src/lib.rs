@@ -21,7 +21,7 @@
 //!
 //! # Absent on purpose
 //! - speculative decoding, several answers to one prompt, and sliding windows;
-//! - the time between steps: vLLM schedules the next step while the GPU computes.
+//! - the time between steps: on GPUs, engines [plan](Limits::plans_ahead) the next step during the one before.
 
 mod engine;
 mod memory;

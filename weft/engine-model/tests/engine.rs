@@ -8,7 +8,7 @@ use weft_engine_model::{Engine, Limits, Request, Sources, Speeds};
 
 /// A step takes a second, a token of a prompt 10 ms, and each token of context 1 ms.
 const SPEEDS: Speeds = Speeds { step_s: 1.0, request_s: 0.0, context_s: 0.001, token_s: 0.01, pair_s: 0.0 };
-const LIMITS: Limits = Limits { step_tokens: 100, requests: 8, block_tokens: 10, blocks: 100 };
+const LIMITS: Limits = Limits { step_tokens: 100, requests: 8, block_tokens: 10, blocks: 100, plans_ahead: true };
 
 fn request(number: u64, prompt_tokens: u32, output_tokens: u32, blocks: &[u32]) -> Request<u32> {
     Request { number, turn: 0, prompt_tokens, output_tokens, blocks: Arc::from(blocks), loads: false }
@@ -128,6 +128,41 @@ fn what_a_request_computes_again_was_not_cached_for_it() {
         first = first.or(engine.end().iter().find(|progress| progress.number == 2).and_then(|progress| progress.first));
     }
     assert_eq!((first, was_sent_back), (Some(Sources::default()), true));
+}
+
+/// Steps until the first token of a request that becomes ready during a step, beside an answer of so many tokens.
+fn steps_for_a_newcomer(plans_ahead: bool, beside_tokens: u32, loads: bool) -> u32 {
+    let mut engine = Engine::new(SPEEDS, Limits { plans_ahead, ..LIMITS });
+    let newcomer = Request { loads, ..request(2, 10, 1, &[]) };
+    engine.add(request(1, 10, beside_tokens, &[]));
+    if loads {
+        engine.add(newcomer.clone());
+    }
+    engine.begin(1).unwrap();
+    if loads {
+        engine.loaded(2, 0..0)
+    } else {
+        engine.add(newcomer)
+    }
+    engine.end();
+    let mut steps = 0;
+    loop {
+        engine.begin(u32::MAX).unwrap();
+        let progress = engine.end();
+        steps += progress[0].tokens;
+        if progress.iter().any(|progress| progress.number == 2) {
+            return steps;
+        }
+    }
+}
+
+#[test]
+fn a_request_misses_the_step_that_was_planned_before_it_was_ready() {
+    for loads in [false, true] {
+        assert_eq!(steps_for_a_newcomer(false, 100, loads), 1);
+        assert_eq!(steps_for_a_newcomer(true, 100, loads), 2);
+        assert_eq!(steps_for_a_newcomer(true, 1, loads), 1, "nothing was planned");
+    }
 }
 
 #[test]

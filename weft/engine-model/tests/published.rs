@@ -91,7 +91,8 @@ impl Pair {
         let gpu = Gpu::ALL.iter().find(|gpu| gpu.name == self.1).unwrap();
         let blocks = (kv_tokens(model, gpu, self.2) / u64::from(BLOCK_TOKENS)) as usize;
         // TensorRT-LLM's default limits.
-        let limits = Limits { step_tokens: 8192, requests: 2048, block_tokens: BLOCK_TOKENS, blocks };
+        let limits =
+            Limits { step_tokens: 8192, requests: 2048, block_tokens: BLOCK_TOKENS, blocks, plans_ahead: true };
         Engine::new(speeds(model, gpu, self.2), limits)
     }
 }

@@ -297,7 +297,8 @@ mod tests {
 
     const BLOCK: u32 = 10;
     const SPEEDS: Speeds = Speeds { step_s: 0.01, request_s: 0.001, context_s: 0.0, token_s: 0.0, pair_s: 0.0 };
-    const LIMITS: Limits = Limits { step_tokens: 100, requests: 16, block_tokens: BLOCK, blocks: 100 };
+    const LIMITS: Limits =
+        Limits { step_tokens: 100, requests: 16, block_tokens: BLOCK, blocks: 100, plans_ahead: true };
     const SETTINGS: Settings = Settings { speeds: SPEEDS, limits: LIMITS, waiting_max: 16, steps_at_once: 1 };
 
     fn start(settings: Settings) -> Arc<Accelerator> {

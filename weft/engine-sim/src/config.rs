@@ -58,6 +58,10 @@ pub struct Config {
     /// the GPU of `preset`, which is 8192 on an H100 or H200 and 2048 on others, or 2048.
     #[serde(default)]
     pub max_num_batched_tokens: Option<u32>,
+    /// Whether each step is planned during the one before, as vLLM and SGLang do on GPUs. A request that arrives at a busy
+    /// engine then waits for one more step. Default true.
+    #[serde(default = "default_async_scheduling")]
+    pub async_scheduling: bool,
     /// Speed of the simulated accelerator in everyday figures.
     #[serde(default)]
     pub pace: Pace,
@@ -128,6 +132,10 @@ fn default_kv_bytes_per_token() -> u32 {
     256
 }
 
+fn default_async_scheduling() -> bool {
+    true
+}
+
 fn default_tells_memory() -> bool {
     true
 }
@@ -188,6 +196,7 @@ impl Config {
             speeds: None,
             like: Like::default(),
             tells_memory: default_tells_memory(),
+            async_scheduling: default_async_scheduling(),
             load_deadline: default_load_deadline(),
             node_deadline: default_node_deadline(),
             event_tokens: default_event_tokens(),
@@ -241,6 +250,7 @@ impl Config {
                 block_tokens: self.model_key.block_tokens.get(),
                 blocks: self
                     .blocks(self.device_tokens.or(preset.map(|known| known.device_tokens)).unwrap_or(DEVICE_TOKENS))?,
+                plans_ahead: self.async_scheduling,
             },
             waiting_max: self.waiting_max,
             steps_at_once: u32::try_from(self.event_tokens).unwrap_or(u32::MAX),

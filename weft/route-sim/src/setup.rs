@@ -60,6 +60,8 @@ pub struct Engine {
     /// Whether queued prompts are computed in the order of the priorities that the router sent, instead of their
     /// arrival.
     pub by_priority: bool,
+    /// As in [`Limits`].
+    pub plans_ahead: bool,
 }
 
 /// The last replicas of a fleet, which serve only between two times.
@@ -103,6 +105,7 @@ impl Engine {
             device_tokens: kv_tokens(model, gpu, gpus),
             kv_bytes: model.kv_bytes(),
             by_priority: false,
+            plans_ahead: true,
         }
     }
 
@@ -140,6 +143,7 @@ impl Engine {
 
     pub(crate) fn limits(&self, block_tokens: u32) -> Limits {
         Limits {
+            plans_ahead: self.plans_ahead,
             step_tokens: self.step_tokens,
             requests: self.requests,
             block_tokens,

@@ -62,6 +62,9 @@ pub(crate) struct SpeedsArgs {
     /// Requests that the engine runs at the same time: vLLM's `max_num_seqs`.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..))]
     running: u32,
+    /// The engine does not plan each step during the one before: vLLM with this flag, or on a CPU.
+    #[arg(long)]
+    no_async_scheduling: bool,
     /// Seed of the load's lengths and arrivals.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -72,8 +75,13 @@ pub(crate) struct SpeedsArgs {
 /// Measures, and reports how far the prediction is from the measurement.
 pub(crate) async fn run(args: SpeedsArgs) -> anyhow::Result<()> {
     let target = Arc::new(Target::find(&args.url, args.model.as_deref(), args.api_key.as_deref()).await?);
-    let limits =
-        Limits { step_tokens: args.step_tokens, requests: args.running, block_tokens: BLOCK_TOKENS, blocks: BLOCKS };
+    let limits = Limits {
+        step_tokens: args.step_tokens,
+        requests: args.running,
+        block_tokens: BLOCK_TOKENS,
+        blocks: BLOCKS,
+        plans_ahead: !args.no_async_scheduling,
+    };
     let rounds = if args.common.quick { 1 } else { ROUNDS };
     let fitted = fit(&measure(&target, args.prompt_tokens, rounds).await?, limits);
     ensure!(
@@ -139,6 +147,7 @@ impl SpeedsArgs {
         let params = params(json!({
             "url": self.url, "model": model, "seed": self.seed, "requests": seen.len(),
             "prompt_tokens": self.prompt_tokens, "step_tokens": self.step_tokens, "running": self.running,
+            "async_scheduling": !self.no_async_scheduling,
             "speeds": settings(&fitted.speeds), "outside_s": number(fitted.outside_s), "limit": "predicted",
             "fitted": {
                 "step_s": step_s, "request_s": request_s, "context_s": context_s, "token_s": token_s, "pair_s": pair_s,

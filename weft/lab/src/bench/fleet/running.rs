@@ -152,11 +152,12 @@ impl Drop for Process {
 }
 
 fn engine_config(setup: &Setup, replica: usize, addr: SocketAddr, model: &Path) -> Value {
-    let Engine { step_tokens, requests, device_tokens, speeds, .. } = setup.engine;
+    let Engine { step_tokens, requests, device_tokens, speeds, plans_ahead, .. } = setup.engine;
     let Speeds { step_s, request_s, context_s, token_s, pair_s } = speeds.times(setup.factor(replica));
     json!({
         "endpoint": format!("engine-{replica}"), "addr": addr, "model_folder": model, "device_tokens": device_tokens,
         "max_num_seqs": requests, "max_num_batched_tokens": step_tokens, "tells_memory": setup.tells_memory,
+        "async_scheduling": plans_ahead,
         "speeds": { "step_s": step_s, "request_s": request_s, "context_s": context_s, "token_s": token_s, "pair_s": pair_s },
     })
 }

@@ -81,7 +81,8 @@ mod tests {
     use super::super::trials::trials;
     use super::*;
 
-    const LIMITS: Limits = Limits { step_tokens: 2048, requests: 256, block_tokens: 16, blocks: 1 << 20 };
+    const LIMITS: Limits =
+        Limits { step_tokens: 2048, requests: 256, block_tokens: 16, blocks: 1 << 20, plans_ahead: true };
     const OUTSIDE_S: f64 = 0.004;
 
     /// Measures a simulated engine, whose times vary by up to `noise`.

@@ -56,7 +56,8 @@ mod tests {
     use super::*;
 
     const SPEEDS: Speeds = Speeds { step_s: 0.03, request_s: 0.002, context_s: 2e-6, token_s: 0.001, pair_s: 1e-6 };
-    const LIMITS: Limits = Limits { step_tokens: 2048, requests: 256, block_tokens: 16, blocks: 1 << 20 };
+    const LIMITS: Limits =
+        Limits { step_tokens: 2048, requests: 256, block_tokens: 16, blocks: 1 << 20, plans_ahead: true };
 
     #[test]
     fn the_load_is_repeatable_and_fits_the_engine() {

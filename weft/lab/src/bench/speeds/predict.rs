@@ -64,7 +64,7 @@ fn request(number: usize, arrival: &Arrival) -> Request<u32> {
 mod tests {
     use super::*;
 
-    const LIMITS: Limits = Limits { step_tokens: 100, requests: 8, block_tokens: 16, blocks: 1000 };
+    const LIMITS: Limits = Limits { step_tokens: 100, requests: 8, block_tokens: 16, blocks: 1000, plans_ahead: false };
 
     #[test]
     fn a_request_waits_for_the_step_under_way_and_shares_the_next_ones() {
