@@ -179,7 +179,8 @@ impl Fleet {
             unsure => [unsure, routed.shared_tokens.min(unsure)].map(|cached| routed.tokens.saturating_sub(cached)),
         };
         let work = computed.map(|tokens| self.priors.work(routed.tokens, tokens));
-        let mut next = Batch::of(routed, work, took, endpoint.step_seconds());
+        let wait_seconds = routed.phase.filter(|_| routed.alone).map_or(0.0, |phase| self.missed_steps.wait(phase));
+        let mut next = Batch::of(routed, work, took, wait_seconds + endpoint.step_seconds());
         next.unsure = (unsure_tokens > 0).then_some(ticket);
         for batch in endpoint.complete_batches(next) {
             match batch.unsure.and_then(|ticket| self.requests.get_mut(&ticket)) {

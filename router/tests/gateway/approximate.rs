@@ -45,6 +45,32 @@ async fn asked(
     (by, matched)
 }
 
+/// Steps are taken to last for 1,000 s, so none ends unseen during the test.
+#[tokio::test]
+async fn the_last_token_of_any_stream_shows_how_much_is_left_of_an_engines_step() {
+    const TOKEN: &str = "data: {\"choices\":[{\"text\":\"a\"}]}\n\n";
+    let mut engines = [Engine::start().await, Engine::start().await];
+    let cluster = Cluster::of(&engines.each_ref(), |config| {
+        config.priors.step_tokens = 1_000.0 * config.priors.prefill_tokens_per_second;
+    })
+    .await;
+    let mut streams = Vec::new();
+    for question in ["one", "two"] {
+        let answering = cluster.posting(CHAT, &chat(question, true));
+        let stream = next(&mut engines).await.stream("text/event-stream");
+        stream.send(TOKEN).await;
+        let mut answer = answering.await.unwrap();
+        chunk(&mut answer).await;
+        streams.push((stream, answer));
+    }
+    let [(stream, first), (_, second)] = &mut streams[..] else { unreachable!() };
+    assert_ne!(endpoint(first), endpoint(second));
+    stream.send(TOKEN).await;
+    chunk(first).await;
+    let (by, _) = asked(&cluster, &mut engines, CHAT, &chat("three", false), None).await;
+    assert_eq!(by, endpoint(second), "the other engine has just begun a step");
+}
+
 /// The next request that arrives at any of the engines.
 async fn next(engines: &mut [Engine]) -> Asked {
     futures_util::future::select_all(engines.iter_mut().map(|engine| Box::pin(engine.asked()))).await.0

@@ -140,7 +140,8 @@ fn a_hot_prefix_is_spread_as_evenly_if_first_tokens_are_not_seen() {
         Turn { after_s, session: None, input_tokens: 9 * 512 + 1, output_tokens: 50, calls_tool: false, blocks }
     };
     let workload = Workload::new((0..2_000).map(question), 512);
-    let runs = [0.0, 0.5, 1.0].map(|unstreamed| run("weft", &Setup { unstreamed, ..Setup::default() }, &workload));
+    let runs =
+        [0.0, 0.3, 0.5, 0.7, 1.0].map(|unstreamed| run("weft", &Setup { unstreamed, ..Setup::default() }, &workload));
     for run in &runs {
         assert!(run.imbalance() < 1.1, "{}", run.imbalance());
         assert!(run.mean_s() < 1.1 * runs[0].mean_s(), "{} {}", run.mean_s(), runs[0].mean_s());
@@ -272,7 +273,8 @@ fn prompts_of_other_routers_do_not_make_an_engine_look_slow() {
 #[test]
 fn agents_do_not_wait_behind_a_longer_queue_for_a_context_that_it_evicts() {
     let setup = Setup { replicas: 8, ..fleet("16 H100, 2 routers alone") };
-    let late = late_beside("dynamo", &setup, &traffic("agents").workload(&setup, 1.1, 60.0, 0));
+    let late = |seed| late_beside("dynamo", &setup, &traffic("agents").workload(&setup, 1.1, 60.0, seed));
+    let late = (0..4).map(late).sum::<f64>() / 4.0;
     assert!(late < 1.03, "{late}");
 }
 

@@ -26,15 +26,13 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// One prompt, whose first token `took` so long after its turn.
+    /// One prompt, whose first token `took` so long after its turn. `step_seconds`: its own step, and the wait for that.
     pub(super) fn of(routed: &Routed, work: [u32; 2], took: Duration, step_seconds: f64) -> Self {
-        // Its own step, and on average half of one that was under way.
-        let steps = if routed.alone && routed.beside_others { 1.5 } else { 1.0 };
         let has_loaded = routed.terms.local_tokens > 0 || routed.terms.peer_tokens > 0;
         Self {
             work,
             seconds: took.as_secs_f64(),
-            step_seconds: steps * step_seconds,
+            step_seconds,
             beside_others: routed.beside_others,
             is_clear: !(has_loaded || routed.may_block || routed.behind_others),
             unsure: None,

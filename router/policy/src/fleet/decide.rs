@@ -52,10 +52,10 @@ pub(super) struct Snapshot<'c, 'a> {
     prompt_seconds: f64,
     /// Tokens of context that run there.
     context_tokens: f64,
-    /// How far its step has got; `None` if it is idle.
-    phase: Option<Phase>,
     /// Whether a first token has ever come from it, or a request there has ended in any way.
     has_answered: bool,
+    /// [`Endpoint::is_blurred`].
+    is_blurred: bool,
     /// Whether requests of other routers wait there.
     others_wait: bool,
     /// Seconds that these take, with those that were probably sent since the last reports.
@@ -76,6 +76,8 @@ pub(super) struct Snapshot<'c, 'a> {
     // The rest is known only when the endpoints have been compared.
     /// [`Pace::slowness`].
     pub(super) slowness: f64,
+    /// How far its step has got; `None` if it is idle.
+    phase: Option<Phase>,
     pub(super) crowding: Crowding,
     pub(super) taken: Taken,
     /// As in [`Standing`].
@@ -134,7 +136,7 @@ impl Fleet {
         // There may be thousands: a list that grows would be copied again and again.
         let mut snapshots = Vec::with_capacity(candidates.size_hint().1.unwrap_or(0));
         snapshots.extend(candidates.map(|candidate| self.snapshot(now, ask, candidate)));
-        self.compare(ask, length, &mut snapshots);
+        self.compare(now, ask, length, &mut snapshots);
         if ask.adapter.is_some() {
             spread_adapters(&mut snapshots);
         }
@@ -216,8 +218,8 @@ impl Fleet {
             waiting: endpoint.waiting.count().saturating_add(others.waiting),
             context_tokens: endpoint.context_tokens(ask.tokens.into()),
             prompt_seconds,
-            phase: endpoint.phase(now, candidate.last_token),
             has_answered: endpoint.stepped.is_some(),
+            is_blurred: endpoint.is_blurred(now),
             others_wait: others.waiting > 0,
             others_seconds: others.wait_seconds,
             copies: endpoint.copies.weight(now, candidate.tier_tokens),
@@ -229,6 +231,7 @@ impl Fleet {
             coming_tokens: own_coming.max(self.coming.tokens(now, &candidate.endpoint, &ask.beginning)),
             late: endpoint.late,
             slowness: 1.0,
+            phase: None,
             crowding: Crowding::default(),
             taken: Taken::default(),
             is_fresh: false,
@@ -239,7 +242,7 @@ impl Fleet {
 
     /// Endpoints of a model are usually equally fast and large. So what is known of one counts for the others, until
     /// their own answers show a difference: a new one gets its part at once. `length`: of an answer.
-    fn compare(&mut self, ask: &Ask, length: f64, snapshots: &mut [Snapshot<'_, '_>]) {
+    fn compare(&mut self, now: Instant, ask: &Ask, length: f64, snapshots: &mut [Snapshot<'_, '_>]) {
         /// A queue that lasts for many reports of other routers.
         const LONG_QUEUE_SECONDS: f64 = 1.0;
         let prior = Rate::prior(self.priors.prefill_tokens_per_second).tokens_per_second();
@@ -261,13 +264,15 @@ impl Fleet {
             let expected = tokens_per_second / snapshot.slowness;
             // First tokens in a queue with other routers' prompts show nothing. The few that came before it formed would
             // make equal endpoints look unequal for as long as it lasts.
-            snapshot.rates.prefill = if snapshot.others_wait && snapshot.prompt_seconds > LONG_QUEUE_SECONDS {
+            let is_shared = snapshot.others_wait && snapshot.prompt_seconds > LONG_QUEUE_SECONDS;
+            snapshot.rates.prefill = if is_shared || snapshot.is_blurred {
                 Rate::prior(expected)
             } else {
                 snapshot.rates.prefill.among(expected, prior)
             };
             if let Some(endpoint) = self.endpoints.get_mut(&snapshot.candidate.endpoint) {
                 endpoint.set_speeds(snapshot.step, snapshot.rates.prefill);
+                snapshot.phase = endpoint.phase(now, snapshot.candidate.last_token);
                 let memory_tokens = endpoint.memory_tokens(snapshot.candidate, &cache_size);
                 endpoint.room.set_memory(memory_tokens);
                 let places = places::assumed(snapshot.candidate, most_places, snapshot.seen.most_requests());

@@ -38,6 +38,8 @@ pub(super) struct Endpoint {
     pub(super) prefill: Rate,
     /// When a step was last seen to end: a first token came, or an answer ended.
     pub(super) stepped: Option<Instant>,
+    /// When a first token last came among prompts whose own are never seen.
+    blurred: Option<Instant>,
     pub(super) in_flight: u32,
     pub(super) waiting: WaitingPrompts,
     pub(super) running: Running,
@@ -88,6 +90,7 @@ impl Endpoint {
             step: priors.step(),
             prefill: Rates::new(priors).prefill,
             stepped: None,
+            blurred: None,
             in_flight: 0,
             waiting: WaitingPrompts::new(now),
             running: Running::new(now),
@@ -147,6 +150,14 @@ impl Endpoint {
             self.waiting.predict_anew(self.step_seconds(), &prefill);
         }
         self.prefill = prefill;
+    }
+
+    /// Whether its learnt speed of prompts is too rough to tell it from other endpoints: the time for prompts that are not
+    /// streamed is only predicted, and counts for their neighbours if that is wrong.
+    pub(super) fn is_blurred(&self, now: Instant) -> bool {
+        /// About as long as a measurement counts at a busy endpoint.
+        const WITHIN: Duration = Duration::from_secs(10);
+        self.blurred.is_some_and(|at| now.saturating_duration_since(at) < WITHIN)
     }
 
     /// Time by which a first token may be late without any fault of the endpoint.
@@ -209,7 +220,7 @@ impl Endpoint {
     /// about as much left as a new one.
     pub(super) fn taken(&self, length: f64) -> Taken {
         let Held { requests, tokens } = self.held();
-        Taken { tokens, generated: self.generated_by_all(), coming: requests * length }
+        Taken { tokens, generated: self.generated_by_all(), growth: requests * length }
     }
 
     /// Those of them that run.
@@ -286,6 +297,9 @@ impl Endpoint {
     /// Handles the first token of a request. Returns how long its prefill took, if it was awaited.
     pub(super) fn first_token(&mut self, now: Instant, ticket: Ticket) -> Option<Duration> {
         self.stepped = Some(now);
+        if self.waiting.has_unseen() {
+            self.blurred = Some(now);
+        }
         let took = self.has_begun(now, ticket)?;
         self.resume_before(ticket);
         self.first_tokens.came(now, self.held_by_running());

@@ -14,7 +14,7 @@ pub(super) struct Taken {
     /// Those of them that answers have generated.
     pub(super) generated: f64,
     /// Tokens that its answers are expected to add.
-    pub(super) coming: f64,
+    pub(super) growth: f64,
 }
 
 impl Taken {
@@ -28,7 +28,7 @@ impl Taken {
         const CHANCE: f64 = 0.25;
         let most = most.max(self.tokens).max(TOKENS_MIN);
         // So large a share of the answers has to end until it holds no more than its part.
-        let surplus = (self.tokens + self.coming - part).max(0.0) / most;
+        let surplus = (self.tokens + self.growth - part).max(0.0) / most;
         let growing = self.generated / self.tokens.max(1.0);
         CHANCE * (self.tokens / most).powi(8) * growing.powi(2) * surplus
     }
@@ -36,7 +36,7 @@ impl Taken {
 
 /// Adds that wait at the endpoints whose memory is unknown. `most`: as in [`Taken::wait`].
 pub(super) fn expect_overflow(snapshots: &mut [Snapshot<'_, '_>], most: f64) {
-    let tokens: f64 = snapshots.iter().map(|snapshot| snapshot.taken.tokens + snapshot.taken.coming).sum();
+    let tokens: f64 = snapshots.iter().map(|snapshot| snapshot.taken.tokens + snapshot.taken.growth).sum();
     // A faster GPU usually has more memory, and frees it sooner.
     let speeds: f64 = snapshots.iter().map(|snapshot| snapshot.slowness.recip()).sum();
     for snapshot in snapshots.iter_mut().filter(|snapshot| snapshot.crowding.fill == 0.0) {
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn only_answers_at_an_endpoint_that_holds_more_than_the_others_are_likely_to_outgrow_it() {
-        let wait = |tokens, generated, most| Taken { tokens, generated, coming: 0.0 }.wait(30_000.0, most);
+        let wait = |tokens, generated, most| Taken { tokens, generated, growth: 0.0 }.wait(30_000.0, most);
         let near_the_most = wait(40_000.0, 30_000.0, 40_000.0);
         assert!(near_the_most > 0.0);
         assert_eq!(wait(30_000.0, 30_000.0, 40_000.0), 0.0, "the others are no better");

@@ -161,6 +161,11 @@ impl WaitingPrompts {
         (now > next.due + tolerated + Duration::from_secs_f64(most + self.others_seconds)).then_some(next)
     }
 
+    /// Whether prompts whose first tokens are never seen have a part in the time until the next one that is.
+    pub(super) fn has_unseen(&self) -> bool {
+        self.unseen_seconds > 0.0 || self.prompts.iter().any(|prompt| !prompt.streamed)
+    }
+
     /// Those with this ticket or a later one.
     pub(super) fn since(&self, ticket: Ticket) -> impl Iterator<Item = &Prompt> {
         self.prompts.range(self.prompts.partition_point(|prompt| prompt.ticket < ticket)..)

@@ -111,7 +111,7 @@ fn an_endpoint_whose_answers_are_slower_gets_fewer() {
 
 /// A step takes 50 ms.
 #[test]
-fn a_request_waits_for_the_rest_of_a_step_unless_the_endpoint_is_idle() {
+fn a_request_waits_for_the_rest_of_a_step_and_a_planned_one_unless_the_endpoint_is_idle() {
     let wait_ms = |goes_on: bool, after_seconds| {
         let mut world = World::new(1);
         let (_, ticket) = world.send(Some(0.1));
@@ -122,19 +122,32 @@ fn a_request_waits_for_the_rest_of_a_step_unless_the_endpoint_is_idle() {
         let decision = world.fleet.decide(world.now, &crate::ask(100), &world.endpoints, 0).unwrap();
         (decision.terms().wait_seconds * 1e3).floor()
     };
-    assert_eq!([0.02, 0.07, 1.0].map(|seconds| wait_ms(true, seconds)), [30.0, 25.0, 25.0]);
+    assert_eq!([0.02, 0.07, 1.0].map(|seconds| wait_ms(true, seconds)), [81.0, 75.0, 75.0]);
     assert_eq!(wait_ms(false, 0.02), 0.0);
 }
 
-/// Steps take 50 ms. Those of the first endpoint have 6 ms left when a request comes, and those of the second 25 ms.
+/// Requests are rare, and the first answer shows steps of four times the assumed length.
+#[test]
+fn the_wait_for_a_step_follows_from_all_that_is_known_by_the_decision() {
+    let mut world = World::new(1);
+    let (_, ticket) = world.send(Some(0.4));
+    world.pass(20.0);
+    world.fleet.generated(world.now, ticket, 101);
+    let decision = world.fleet.decide(world.now, &crate::ask(100), &world.endpoints, 0).unwrap();
+    assert!((0.25..0.35).contains(&decision.terms().wait_seconds), "{:?}", decision.terms());
+}
+
+/// Steps take 50 ms. Those of the first endpoint have 6 ms left when a request comes, and those of the second 25 ms. Only the
+/// second gets the first three requests.
 #[test]
 fn a_request_goes_where_the_next_step_that_it_reaches_begins_first() {
     let picked_at_last = |latency_seconds: f64| {
         const LEFT_SECONDS: [f64; 2] = [0.006, 0.025];
         let mut world = World::new(2);
         assert_eq!(world.counts(10), [5, 5]);
-        let picked = [(); 10].map(|()| {
+        let picked: [usize; 13] = std::array::from_fn(|number| {
             world.pass(0.2);
+            world.endpoints[0].usable = number >= 3;
             for (endpoint, left) in world.endpoints.iter_mut().zip(LEFT_SECONDS) {
                 endpoint.last_token = Some(world.now - Duration::from_secs_f64(0.05 - left));
             }
@@ -145,7 +158,7 @@ fn a_request_goes_where_the_next_step_that_it_reaches_begins_first() {
             world.fleet.ended(world.now, ticket);
             picked
         });
-        picked[5..].to_vec()
+        picked[8..].to_vec()
     };
     assert_eq!(picked_at_last(0.001), [0; 5]);
     assert_eq!(picked_at_last(0.015), [1; 5]);

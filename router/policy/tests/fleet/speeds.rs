@@ -68,7 +68,8 @@ fn prompts_whose_first_tokens_come_together_count_together() {
     fleet.first_token(now, running);
     for _ in 0..30 {
         let tickets = [(); 8].map(|()| fleet.decide(now, &ask(1_000), &[candidate("e")], 0).unwrap().ticket);
-        now += Duration::from_secs_f64(STEP_SECONDS + 8_000.0 / RATE);
+        // The step under way has just begun, and the next one is planned.
+        now += Duration::from_secs_f64(3.0 * STEP_SECONDS + 8_000.0 / RATE);
         for ticket in tickets {
             fleet.first_token(now, ticket);
         }
