@@ -70,7 +70,8 @@ pub(crate) struct FleetArgs {
     /// compared with `round-robin` and `least-requests`. An answer that is not streamed has its first token with the last.
     #[arg(long, requires = "only")]
     processes: bool,
-    /// Runs with real processes that are under way at the same time. One on a few L4 takes about a sixth of a core.
+    /// Most runs with real processes that are under way at the same time. There are fewer if their tokens would keep more
+    /// than half of the cores busy.
     #[arg(long, default_value_t = 1, requires = "processes", value_parser = clap::value_parser!(u16).range(1..))]
     jobs: u16,
     /// Folder with the virtual environments `sglang-router` and `vllm-router` (`make peers`), to compare with them, too.
