@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use http::StatusCode;
+use serde_json::Value;
 use weft_router::{Keyless, Policy};
 
 use crate::cluster::{CHAT, COMPLETIONS, Cluster, chat, chunk, endpoint, text};
@@ -51,12 +52,13 @@ async fn the_last_token_of_any_stream_shows_how_much_is_left_of_an_engines_step(
     const TOKEN: &str = "data: {\"choices\":[{\"text\":\"a\"}]}\n\n";
     let mut engines = [Engine::start().await, Engine::start().await];
     let cluster = Cluster::of(&engines.each_ref(), |config| {
+        config.models.clear();
         config.priors.step_tokens = 1_000.0 * config.priors.prefill_tokens_per_second;
     })
     .await;
     let mut streams = Vec::new();
-    for question in ["one", "two"] {
-        let answering = cluster.posting(CHAT, &chat(question, true));
+    for _ in 0..2 {
+        let answering = cluster.posting(CHAT, &chat("one", true));
         let stream = next(&mut engines).await.stream("text/event-stream");
         stream.send(TOKEN).await;
         let mut answer = answering.await.unwrap();
@@ -67,8 +69,17 @@ async fn the_last_token_of_any_stream_shows_how_much_is_left_of_an_engines_step(
     assert_ne!(endpoint(first), endpoint(second));
     stream.send(TOKEN).await;
     chunk(first).await;
-    let (by, _) = asked(&cluster, &mut engines, CHAT, &chat("three", false), None).await;
-    assert_eq!(by, endpoint(second), "the other engine has just begun a step");
+    let answering = cluster.posting(CHAT, &chat("two", false));
+    next(&mut engines).await.answer_json("{}");
+    let answer = answering.await.unwrap();
+    let id = answer.headers()["x-weft-request-id"].to_str().unwrap();
+    let explained: Value = serde_json::from_str(&cluster.admin(&format!("/explain/{id}")).await).unwrap();
+    let attempt = &explained["attempts"][0];
+    let [ahead, behind] = [endpoint(second), endpoint(first)].map(|name| {
+        let one = [&attempt["picked"], &attempt["others"][0]].into_iter().find(|one| one["endpoint"] == name);
+        one.unwrap()["terms"]["wait_seconds"].as_f64().unwrap()
+    });
+    assert!(ahead < behind, "the first engine has just begun a step: {attempt}");
 }
 
 /// The next request that arrives at any of the engines.
