@@ -369,14 +369,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_request_waits_for_one_step_of_many() {
+    async fn a_new_request_waits_for_two_steps_of_many() {
         let accelerator = start(Settings { steps_at_once: 100, ..SETTINGS });
         let began = Instant::now();
         let mut long = add(&accelerator, 1, 101);
         long.reach(1).await;
         sleep(Duration::from_millis(35)).await;
         add(&accelerator, 1, 1).reach(1).await;
-        assert_eq!(millis(began), 5 * 11 + 12);
+        assert_eq!(millis(began), 6 * 11 + 12);
         long.reach(101).await;
         assert_eq!(millis(began), 101 * 11 + 1);
     }
