@@ -177,7 +177,7 @@ async fn prompts_with_different_salts_are_separate() {
     let mut engines = engines().await;
     let cluster = bare(&engines.iter().collect::<Vec<_>>(), Policy::Approximate).await;
     for (salt, is_there) in [("a", false), ("b", false), ("a", true), ("b", true)] {
-        let mut body: serde_json::Value = serde_json::from_str(&chat(&turn(0), false)).unwrap();
+        let mut body: Value = serde_json::from_str(&chat(&turn(0), false)).unwrap();
         body["cache_salt"] = salt.into();
         let matched = asked(&cluster, &mut engines, CHAT, &body.to_string(), None).await.1;
         assert_eq!(matched > 1000, is_there, "{salt}: {matched}");
@@ -214,7 +214,7 @@ async fn an_endpoint_that_refused_a_prompt_is_not_assumed_to_have_it() {
     let answering = cluster.posting(CHAT, &chat(&turn(0), false));
     next(&mut engines).await.answer_json("{}");
     let id = answering.await.unwrap().headers()["x-weft-request-id"].to_str().unwrap().to_owned();
-    let explained: serde_json::Value = serde_json::from_str(&cluster.admin(&format!("/explain/{id}")).await).unwrap();
+    let explained: Value = serde_json::from_str(&cluster.admin(&format!("/explain/{id}")).await).unwrap();
     let attempt = &explained["attempts"][0];
     assert_eq!(attempt["picked"]["endpoint"], first);
     let others = attempt["others"].as_array().unwrap();
@@ -236,7 +236,7 @@ async fn an_endpoint_that_refused_a_prompt_is_not_assumed_to_have_it() {
     let answering = cluster.posting(CHAT, &chat(&turn(1), false));
     next(&mut engines).await.answer(StatusCode::BAD_REQUEST, "application/json", "{}");
     let id = answering.await.unwrap().headers()["x-weft-request-id"].to_str().unwrap().to_owned();
-    let explained: serde_json::Value = serde_json::from_str(&cluster.admin(&format!("/explain/{id}")).await).unwrap();
+    let explained: Value = serde_json::from_str(&cluster.admin(&format!("/explain/{id}")).await).unwrap();
     assert_eq!(explained["happened"]["status"], 400);
     assert_eq!(asked(&cluster, &mut engines, CHAT, &chat(&turn(1), false), None).await.1, 0);
 }

@@ -138,7 +138,7 @@ fn steps_for_a_newcomer(plans_ahead: bool, beside_tokens: u32, loads: bool) -> u
     if loads {
         engine.add(newcomer.clone());
     }
-    engine.begin(1).unwrap();
+    assert!(engine.begin(1).is_some());
     if loads {
         engine.loaded(2, 0..0)
     } else {
@@ -147,7 +147,7 @@ fn steps_for_a_newcomer(plans_ahead: bool, beside_tokens: u32, loads: bool) -> u
     engine.end();
     let mut steps = 0;
     loop {
-        engine.begin(u32::MAX).unwrap();
+        assert!(engine.begin(u32::MAX).is_some());
         let progress = engine.end();
         steps += progress[0].tokens;
         if progress.iter().any(|progress| progress.number == 2) {
