@@ -308,6 +308,12 @@ fn with_a_reserve(within_s: u64, setup: &Setup, workload: &Workload) -> [f64; 4]
     std::array::from_fn(|figure| with[figure] / without[figure])
 }
 
+/// The same with the default reserve, as the mean of some workloads.
+fn with_the_default_reserve(setup: &Setup, traffic: &Traffic, load: f64, span_s: f64) -> [f64; 4] {
+    let runs = [1, 2, 3].map(|seed| with_a_reserve(0, setup, &traffic.workload(setup, load, span_s, seed)));
+    std::array::from_fn(|figure| runs.iter().map(|ratios| ratios[figure]).sum::<f64>() / runs.len() as f64)
+}
+
 /// The engines can serve this load only if most contexts are still there when their tools come back.
 #[test]
 fn with_a_reserve_agents_do_not_evict_each_other() {
@@ -319,12 +325,18 @@ fn with_a_reserve_agents_do_not_evict_each_other() {
 }
 
 #[test]
-fn by_default_new_prompts_wait_for_the_contexts_of_agents_but_hardly_for_those_of_chats() {
+fn by_default_new_prompts_wait_for_the_contexts_of_agents() {
     let setup = Setup { replicas: 3, ..fleet("8 H100") };
-    let agents = with_a_reserve(0, &setup, &traffic("agents").workload(&setup, 0.7, 120.0, 1));
-    assert!(agents[2] < 0.97 && agents[1] < 1.1, "{agents:?}");
-    let chats = with_a_reserve(0, &setup, &traffic("growing chats").workload(&setup, 1.1, 20.0, 1));
-    assert!(chats[0] < 1.15, "{chats:?}");
+    let [_, latest_first, answer, _] = with_the_default_reserve(&setup, &traffic("agents"), 0.7, 120.0);
+    assert!(answer < 0.97 && latest_first < 1.1, "{answer} {latest_first}");
+}
+
+/// Their answers take 20 s, and what they lose is worth a wait of 0.3 s.
+#[test]
+fn by_default_chats_do_not_wait_for_a_reserve_that_would_keep_nothing() {
+    let setup = Setup { replicas: 2, ..fleet("16 x 4 H100, 70B") };
+    let [first, ..] = with_the_default_reserve(&setup, &traffic("growing chats"), 1.1, 60.0);
+    assert!(first < 1.025, "{first}");
 }
 
 #[test]

@@ -14,6 +14,9 @@
 //! In a long line, they would wait for longer than that in any case. If nothing were reserved then, every session would lose
 //! its context in the line, which would never get shorter. So the limit also grows with the time that the prompts in the
 //! line take, if much is lost.
+//!
+//! A wait that is far shorter than an answer reserves next to nothing: all new prompts come to its end, and as many run as
+//! without it, only later. So such a limit is shortened further.
 
 use std::time::Duration;
 
@@ -52,6 +55,15 @@ impl Weighed<'_, '_> {
         }
         (FACTOR * self.outlook.wasted.powi(2)).min(FACTOR_MAX) * work as f64 / tokens_per_second(&self.snapshots)
     }
+
+    /// Share of a wait of so many seconds that is worth it.
+    fn worth(&self, seconds: f64) -> f64 {
+        /// Share of an answer's duration from which a wait counts in full. In the simulator, half of that does as well.
+        const OF_AN_ANSWER: f64 = 0.1;
+        let steps: f64 = self.snapshots.iter().map(|one| one.step.stretch * one.duration_of_step()).sum();
+        let answer_seconds = self.outlook.length * steps / self.snapshots.len() as f64;
+        (seconds / (OF_AN_ANSWER * answer_seconds)).min(1.0)
+    }
 }
 
 impl Fleet {
@@ -67,6 +79,7 @@ impl Fleet {
         if !self.reserve_within.is_zero() {
             return self.reserve_within;
         }
-        Duration::try_from_secs_f64(weighed.for_the_loss() + weighed.for_the_line(line_work)).unwrap_or_default()
+        let seconds = weighed.for_the_loss() + weighed.for_the_line(line_work);
+        Duration::try_from_secs_f64(weighed.worth(seconds) * seconds).unwrap_or_default()
     }
 }
