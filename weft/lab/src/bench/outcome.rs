@@ -36,6 +36,9 @@ pub(crate) struct Bar {
     pub(crate) limit: Option<f64>,
     /// `value / limit`.
     pub(crate) ratio: Option<f64>,
+    /// Standard error of the ratio, if enough turns were measured. Tables show it.
+    #[serde(skip)]
+    error: Option<f64>,
     /// What the ratio should be, such as `>= 0.8`; the value, where there is no limit.
     pub(crate) goal: Option<String>,
     /// Whether it is.
@@ -45,7 +48,7 @@ pub(crate) struct Bar {
 impl Bar {
     /// A value without a limit.
     pub(crate) fn value(id: impl Into<String>, value: f64, unit: &'static str) -> Self {
-        Self { id: id.into(), value, unit, limit: None, ratio: None, goal: None, held: None }
+        Self { id: id.into(), value, unit, limit: None, ratio: None, error: None, goal: None, held: None }
     }
 
     /// Sets the limit. Comes before any goal, which is one for the ratio then.
@@ -61,7 +64,8 @@ impl Bar {
         let mut pairs: Vec<_> = values.iter().copied().zip(limits.iter().copied()).collect();
         pairs.sort_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
         let (value, limit) = pairs.get(pairs.len() / 2).copied().unwrap_or_default();
-        Self::value(id, value, unit).against(limit)
+        let ratios: Vec<_> = pairs.iter().map(|(value, limit)| value / limit).collect();
+        Self { error: error_of_median(&ratios), ..Self::value(id, value, unit).against(limit) }
     }
 
     /// The ratio (the value, without a limit) should be at least this.
@@ -75,6 +79,27 @@ impl Bar {
         let held = self.ratio.unwrap_or(self.value) <= goal;
         Self { goal: Some(format!("<= {goal}")), held: Some(held), ..self }
     }
+
+    /// The ratio as it is shown, with its error.
+    fn ratio_text(&self) -> String {
+        match (self.ratio, self.error) {
+            (Some(ratio), Some(error)) => format!("{ratio:.2} ± {error:.2}"),
+            (Some(ratio), None) => format!("{ratio:.2}"),
+            (None, _) => String::new(),
+        }
+    }
+}
+
+/// Standard error of the median of ascending values; `None` if they are too few. It follows from their quartiles, so a turn
+/// in which the machine stalled does not change it.
+fn error_of_median(ascending: &[f64]) -> Option<f64> {
+    /// Of normally distributed values, the median has 1.253 times the error of the mean, and the quartiles are 1.349 standard
+    /// deviations apart.
+    const PER_QUARTILE_RANGE: f64 = 1.253 / 1.349;
+    const VALUES_MIN: usize = 8;
+    let count = ascending.len();
+    let range = || ascending[count - 1 - count / 4] - ascending[count / 4];
+    (count >= VALUES_MIN).then(|| PER_QUARTILE_RANGE * range() / (count as f64).sqrt())
 }
 
 impl Missed {
@@ -97,14 +122,14 @@ impl Outcome {
         for (name, value) in self.params.iter().filter(|(_, value)| !value.is_object() && !value.is_array()) {
             line(&format!("  {name} = {}", value.as_str().map_or_else(|| value.to_string(), str::to_owned)));
         }
-        line(&format!("\n  {:<28}{:>14} {:<10}{:>14}{:>9}{:>11}", "", "value", "", "limit", "ratio", "goal"));
+        line(&format!("\n  {:<28}{:>14} {:<10}{:>14}{:>14}{:>11}", "", "value", "", "limit", "ratio", "goal"));
         for bar in &self.bars {
             let limit = bar.limit.map(number).unwrap_or_default();
-            let ratio = bar.ratio.map(|ratio| format!("{ratio:.2}")).unwrap_or_default();
+            let ratio = bar.ratio_text();
             let goal = bar.goal.clone().unwrap_or_default();
             let held = bar.held.map_or("", |held| if held { "held" } else { "MISSED" });
             let value = number(bar.value);
-            line(&format!("  {:<28}{value:>14} {:<10}{limit:>14}{ratio:>9}{goal:>11} {held}", bar.id, bar.unit));
+            line(&format!("  {:<28}{value:>14} {:<10}{limit:>14}{ratio:>14}{goal:>11} {held}", bar.id, bar.unit));
         }
         text
     }
@@ -124,7 +149,7 @@ impl Outcome {
         line("|---|--:|---|--:|--:|---|");
         for bar in &self.bars {
             let limit = bar.limit.map(number).unwrap_or_default();
-            let ratio = bar.ratio.map(|ratio| format!("{ratio:.2}")).unwrap_or_default();
+            let ratio = bar.ratio_text();
             let held = bar.held.map_or("", |held| if held { " held" } else { " **missed**" });
             let goal = bar.goal.clone().unwrap_or_default();
             line(&format!("| {} | {} | {} | {limit} | {ratio} | {goal}{held} |", bar.id, number(bar.value), bar.unit));
@@ -185,6 +210,14 @@ mod tests {
     fn goals_are_on_the_ratio_where_there_is_a_limit() {
         assert_eq!(Bar::value("x", 3.0, "s").against(2.0).at_most(1.6).held, Some(true));
         assert_eq!(Bar::value("x", 3.0, "s").at_most(1.6).held, Some(false));
+    }
+
+    #[test]
+    fn a_ratio_from_many_turns_shows_how_much_of_it_may_be_chance() {
+        let shown = |values: &[f64]| Bar::paired("x", values, &vec![10.0; values.len()], "us").ratio_text();
+        let turns = [13.0, 9.0, 11.0, 12.0, 10.0, 14.0, 8.0, 15.0, 900.0];
+        assert_eq!(shown(&turns), "1.20 ± 0.12");
+        assert_eq!(shown(&turns[..3]), "1.10");
     }
 
     #[test]
