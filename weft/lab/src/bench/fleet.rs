@@ -126,12 +126,7 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
     );
     let seconds = args.seconds.unwrap_or(if args.processes { 60 } else { 600 });
     let mut cells = cells(args.random, args.common.quick, &args.only, seconds.into());
-    ensure!(
-        !cells.is_empty(),
-        "no cell to run is named '{}': expected a part of a name such as {}",
-        args.only.join("' or '"),
-        Traffic::ALL.map(|traffic| format!("'{}'", traffic.name)).join(", ")
-    );
+    ensure_each_is_found(&args.only, &cells)?;
     for cell in &mut cells {
         cell.variation = args.with;
         cell.setup = args.with.map_or(cell.setup, |variation| variation.setup(cell.setup));
@@ -188,6 +183,18 @@ fn cells(random: Option<u64>, is_quick: bool, only: &[String], span_max_s: f64) 
     }
     cells.retain(|cell| only.is_empty() || only.iter().any(|part| cell.name().contains(part)));
     cells
+}
+
+/// Fails if one of the texts is in no cell's name: otherwise, a cell would be missing from the results without a word.
+fn ensure_each_is_found(only: &[String], cells: &[Cell]) -> anyhow::Result<()> {
+    for part in only {
+        ensure!(
+            cells.iter().any(|cell| cell.name().contains(part)),
+            "no cell to run is named '{part}': expected a part of a name such as {}",
+            Traffic::ALL.map(|traffic| format!("'{}'", traffic.name)).join(", ")
+        );
+    }
+    Ok(())
 }
 
 /// Simulates the cells on all cores, and returns their results in order.
@@ -308,6 +315,15 @@ fn measured(cells: &[Cell], waits: &[Waits], processes: bool) -> Measured {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mistyped_name_is_refused_beside_one_that_is_found() {
+        let only = ["growing chats", "agnets"].map(str::to_owned);
+        let cells = cells(None, true, &only, 60.0);
+        assert!(ensure_each_is_found(&only[..1], &cells).is_ok());
+        let error = ensure_each_is_found(&only, &cells).unwrap_err().to_string();
+        assert!(error.starts_with("no cell to run is named 'agnets'"), "{error}");
+    }
 
     /// Each of the others is far behind in one of these cells.
     #[test]
