@@ -18,6 +18,9 @@ import surface
 from cluster import Ended, Failed
 from releases import built, folder_of
 
+# Documented, but only tests can set them: a file that has one is refused.
+NOT_IN_FILES = {"gone_after"}
+
 
 def settings(value, place: str = ""):
     """Names of all settings in a configuration file."""
@@ -37,7 +40,7 @@ def unset(sources: pathlib.Path, configs: pathlib.Path) -> list[str]:
             known = {name for file in files for name in settings(tomllib.loads(file.read_text()))}
         elif heading := re.match(r"### `(.*)`", line):
             place = f"{heading[1]}."
-        elif (row := re.match(r"\| `(\w+)` \|", line)) and place + row[1] not in known:
+        elif (row := re.match(r"\| `(\w+)` \|", line)) and place + row[1] not in known | NOT_IN_FILES:
             left.append(place + row[1])
     return left
 
