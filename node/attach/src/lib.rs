@@ -33,6 +33,7 @@ mod frame;
 mod geometry;
 mod given_out;
 mod hashes;
+mod identity;
 mod journal;
 mod listener;
 mod lives;
@@ -45,14 +46,16 @@ mod socket;
 
 pub use frame::{Frame, FrameError, FrameReader, FrameWriter, recv_with_descriptors, send_with_descriptors};
 pub use geometry::{Geometry, GeometryError, SlotIndex};
+pub use identity::{Identity, InvalidDigest, one_line};
 pub use journal::{SlotJournal, SlotRecord};
 pub use listener::{ListenError, SocketPolicy, check_path, listen};
 pub use mapping::can_populate;
 pub use memory::{Memory, Span};
 pub use message::{
-    AttachmentId, BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Committed, Detach, DeviceChanged, Draining, Hello, Join,
-    Kind, Load, Loaded, LoadedSlot, OLDEST, Off, Prefill, Refused, Release, Replace, Reserve, Reserved, ReservedBlock,
-    Revise, SlotRef, Source, ToEngine, ToNode, Touch, VERSION, Welcome,
+    AttachmentId, BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Committed, Counts, Detach, DeviceChanged, Draining,
+    Hello, Identified, Identify, Join, Kind, Load, Loaded, LoadedSlot, Mismatch, OLDEST, Off, Prefill, Refused,
+    Release, Replace, Reserve, Reserved, ReservedBlock, Revise, Serving, ServingQuery, SlotRef, Source, ToEngine,
+    ToNode, Touch, UnidentifiedReason, VERSION, Welcome,
 };
 pub use peer::PeerProcess;
 pub use region::{BorrowError, Region, RegionError, SlotReader, SlotWriter};

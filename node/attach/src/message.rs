@@ -9,22 +9,26 @@
 //! | [`Reserve`] | [`Reserved`] |
 //! | [`Commit`] | [`Committed`] |
 //! | [`Load`] | [`Loaded`] |
-//! | [`Release`], [`Touch`], [`DeviceChanged`], [`Replace`], [`Prefill`], [`Revise`], [`Off`] | none |
+//! | [`Release`], [`Touch`], [`DeviceChanged`], [`Replace`], [`Prefill`], [`Revise`], [`Counts`], [`Mismatch`] | none |
+//! | [`Identify`] | [`Identified`], without a call number |
+//! | [`Off`] | [`ServingQuery`], which the engine may answer with [`Serving`] |
 //! | [`Detach`] | [`Detach`], then the node closes |
 //! | – | [`Draining`], at any time |
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use weft_types::codec::{self, DecodeError};
 use weft_types::{BlockHash, Checksum, Contract, EndpointId, Incarnation, NodeId, Owner};
 
-use crate::{Frame, Geometry, SlotIndex, hashes};
+use crate::{Frame, Geometry, Identity, SlotIndex, hashes};
 
 /// Version of the engine socket's protocol. A release that adds a message, or appends a field to one
 /// ([`codec::appended`]), increments it, and uses the addition only with peers that understand it: an engine's hello
 /// has the oldest version that the engine can work with, and the node's welcome the newest that the node understands.
 ///
-/// 2 adds [`Revise`].
-pub const VERSION: u16 = 2;
+/// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`] and [`ServingQuery`].
+pub const VERSION: u16 = 3;
 
 /// Oldest version that engines of this release can work with.
 pub const OLDEST: u16 = 1;
@@ -75,6 +79,18 @@ pub enum Kind {
     Off = 18,
     /// The engine's weights have changed.
     Revise = 19,
+    /// The engine's identity.
+    Identify = 20,
+    /// Whether an identity inherits.
+    Identified = 21,
+    /// What the engine has counted.
+    Counts = 22,
+    /// The engine has computed other KV than it could have loaded.
+    Mismatch = 23,
+    /// Asks an engine that runs without weft what it serves.
+    ServingQuery = 24,
+    /// What an engine that runs without weft serves.
+    Serving = 25,
 }
 
 /// ID of an attachment, composed of the daemon's boot counter and a count. It is never reused.
@@ -294,13 +310,85 @@ pub struct Revise {
 }
 
 /// First message of an engine whose connector has turned itself off. The node shows this to operators while the
-/// connection lasts, and answers nothing.
+/// connection lasts.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Off {
     /// Configured name of the engine.
     pub endpoint: EndpointId,
     /// What is wrong, and how to fix it.
     pub reason: String,
+}
+
+/// Answer to [`Off`]. Nodes before [`VERSION`] 3 do not send it, and close the connection on any further message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ServingQuery {}
+
+/// What an engine that runs without weft serves. The node registers it, so that routers send it requests.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Serving {
+    /// As in [`Hello`], and no lower than in any hello of this engine.
+    pub incarnation: Incarnation,
+    /// As in [`Hello`].
+    pub url: String,
+    /// Names of its model in requests.
+    pub models: Vec<String>,
+}
+
+/// The engine's identity: the first message after the welcome, and sent again when it changes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Identify {
+    /// Counts the identities of the engine. The node may skip all but the last.
+    pub number: u64,
+    /// The identity.
+    pub identity: Identity,
+    /// The answer that the engine works with already, such as that of an earlier daemon.
+    pub inherits: Option<bool>,
+}
+
+/// Answer to [`Identify`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Identified {
+    /// As in the request.
+    pub number: u64,
+    /// Whether the engine hashes its blocks with the revision of its contract, instead of its digest.
+    pub inherits: bool,
+}
+
+/// What the engine has counted since its last such message, for the node's metrics.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Counts {
+    /// Requests that have bypassed weft.
+    pub unidentified: BTreeMap<UnidentifiedReason, u64>,
+    /// Verifications in which the engine computed what it could have loaded.
+    pub matches: u64,
+    /// Verifications in which it computed something else.
+    pub mismatches: u64,
+    /// Tokens that it has computed for both.
+    pub verified_tokens: u64,
+}
+
+/// What could not be identified about a request. Numbers are wire identity.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum UnidentifiedReason {
+    /// 0: the model's weights.
+    Weights,
+    /// 1: its adapter.
+    Adapter,
+    /// 2: an image, audio or video.
+    Media,
+    /// 3: embeddings in place of tokens.
+    Embeddings,
+    /// 4: a prompt that arrives in pieces.
+    StreamedInput,
+    /// 5: blocks in the engine's own cache, which may be from earlier weights.
+    StaleCache,
+}
+
+/// A verification has failed. It applies until the engine's next [`Identify`], and is reported to each new daemon.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Mismatch {
+    /// What differed, for operators.
+    pub description: String,
 }
 
 /// The engine detaches, and its endpoint leaves the roster. Pins that it has not released stay until it has unmapped
@@ -370,6 +458,10 @@ messages! {
         Replace: Replace,
         Off: Off,
         Revise: Revise,
+        Identify: Identify,
+        Counts: Counts,
+        Mismatch: Mismatch,
+        Serving: Serving,
     }
 }
 
@@ -383,5 +475,7 @@ messages! {
         Loaded: Loaded,
         Detach: Detach,
         Draining: Draining,
+        Identified: Identified,
+        ServingQuery: ServingQuery,
     }
 }

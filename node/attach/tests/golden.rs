@@ -3,9 +3,10 @@
 #![expect(clippy::unwrap_used, reason = "a helper of tests that cannot go on fails the test")]
 
 use weft_attach::{
-    AttachmentId, Commit, CommitSlot, Committed, Detach, DeviceChanged, Draining, Geometry, Hello, Join, Load, Loaded,
-    LoadedSlot, Off, Prefill, Refused, Release, Replace, Reserve, Reserved, ReservedBlock, Revise, SlotIndex, SlotRef,
-    Source, ToEngine, ToNode, Touch, Welcome,
+    AttachmentId, Commit, CommitSlot, Committed, Counts, Detach, DeviceChanged, Draining, Geometry, Hello, Identified,
+    Identify, Identity, Join, Load, Loaded, LoadedSlot, Mismatch, Off, Prefill, Refused, Release, Replace, Reserve,
+    Reserved, ReservedBlock, Revise, Serving, ServingQuery, SlotIndex, SlotRef, Source, ToEngine, ToNode, Touch,
+    UnidentifiedReason, Welcome,
 };
 use weft_types::{BlockHash, Checksum, Contract, Incarnation, ModelKey, Owner, Part};
 
@@ -164,6 +165,37 @@ fn changed_weights() {
 }
 
 #[test]
+fn identities() {
+    let identity = Identity { digest: "d".into(), settings: [("k".into(), "v".into())].into(), may_inherit: true };
+    to_node(
+        &ToNode::Identify(Identify { number: 2, identity, inherits: Some(false) }),
+        20,
+        "02             -- number
+         01 64          -- digest
+         01 01 6b 01 76 -- one setting: name, value
+         01             -- may inherit
+         01 00          -- does not so far",
+    );
+    to_engine(&ToEngine::Identified(Identified { number: 2, inherits: true }), 21, "02 01 -- number, inherits");
+    use UnidentifiedReason::{Adapter, Embeddings, Media, StaleCache, StreamedInput, Weights};
+    let unidentified = [Weights, Adapter, Media, Embeddings, StreamedInput, StaleCache].into_iter().zip(1..).collect();
+    to_node(
+        &ToNode::Counts(Counts { unidentified, matches: 7, mismatches: 8, verified_tokens: 9 }),
+        22,
+        "06 0001 0102 0203 0304 0405 0506 -- six reasons, each with its requests
+         07 08 09                         -- matches, mismatches, tokens",
+    );
+    to_node(&ToNode::Mismatch(Mismatch { description: "no".into() }), 23, "02 6e6f -- description");
+}
+
+#[test]
+fn an_engine_without_weft_says_what_it_serves() {
+    to_engine(&ToEngine::ServingQuery(ServingQuery {}), 24, "");
+    let serving = Serving { incarnation: Incarnation::new(3), url: "u".into(), models: vec!["m".into()] };
+    to_node(&ToNode::Serving(serving), 25, "03  01 75  01 01 6d -- incarnation, url, one model");
+}
+
+#[test]
 fn an_unknown_kind_is_told_apart_from_invalid_bytes() {
     assert!(ToNode::decode(999, &[]).unwrap().is_none());
     assert!(ToEngine::decode(4, &[]).unwrap().is_none(), "an engine expects no Reserve");
@@ -177,7 +209,7 @@ fn an_unknown_kind_is_told_apart_from_invalid_bytes() {
 
 proptest::proptest! {
     #[test]
-    fn invalid_bytes_never_panic(kind in 0u16..20, bytes: Vec<u8>) {
+    fn invalid_bytes_never_panic(kind in 0u16..26, bytes: Vec<u8>) {
         let _ = ToNode::decode(kind, &bytes);
         let _ = ToEngine::decode(kind, &bytes);
     }

@@ -1,8 +1,9 @@
 //! Messages between engines and nodes on their socket.
 
 use weft_attach::{
-    AttachmentId, Commit, CommitSlot, Geometry, Hello, Load, Loaded, LoadedSlot, Reserve, Reserved, ReservedBlock,
-    SlotIndex, SlotRef, Source, ToEngine, ToNode, Welcome,
+    AttachmentId, Commit, CommitSlot, Counts, Geometry, Hello, Identified, Identify, Identity, Load, Loaded,
+    LoadedSlot, Mismatch, Reserve, Reserved, ReservedBlock, Serving, SlotIndex, SlotRef, Source, ToEngine, ToNode,
+    UnidentifiedReason, Welcome,
 };
 use weft_types::{BlockHash, Checksum, Incarnation, Owner};
 
@@ -30,11 +31,19 @@ pub(crate) fn seeds() -> Vec<Seed> {
     let commit = Commit { slots: vec![CommitSlot { slot, checksum: Some(Checksum::from_u64(7)) }] };
     let loaded = Loaded { blocks: vec![LoadedSlot { slot, source: Source::Peer }] };
     let reserved = Reserved { blocks: vec![ReservedBlock::Slot(slot), ReservedBlock::Present, ReservedBlock::Full] };
+    let identity = Identity { digest: "d".into(), settings: [("k".into(), "v".into())].into(), may_inherit: true };
+    let counts = Counts { unidentified: [(UnidentifiedReason::Media, 2)].into(), ..Counts::default() };
+    let serving = Serving { incarnation: Incarnation::new(3), url: "http://h".into(), models: vec!["m".into()] };
     vec![
         to_node("hello", &ToNode::Hello(Box::new(hello))),
         to_node("reserve", &ToNode::Reserve(Reserve { blocks: vec![block], owner })),
         to_node("commit", &ToNode::Commit(commit)),
         to_node("load", &ToNode::Load(Load { blocks: vec![block], deadline_us: 250, owner })),
+        to_node("identify", &ToNode::Identify(Identify { number: 1, identity, inherits: Some(true) })),
+        to_node("counts", &ToNode::Counts(counts)),
+        to_node("mismatch", &ToNode::Mismatch(Mismatch { description: "differs".into() })),
+        to_node("serving", &ToNode::Serving(serving)),
+        to_engine("identified", &ToEngine::Identified(Identified { number: 1, inherits: true })),
         to_engine("welcome", &ToEngine::Welcome(welcome)),
         to_engine("reserved", &ToEngine::Reserved(reserved)),
         to_engine("loaded", &ToEngine::Loaded(loaded)),
