@@ -54,6 +54,9 @@ pub enum ShareError {
 /// Maximum number of parts of a block: 64, more than a host has devices.
 pub const PARTS_MAX: usize = 64;
 
+/// Layout in the contract of an engine whose connector is off.
+const OFF_LAYOUT: &str = "off";
+
 /// The agreed properties of one model key. Metadata keeps the contract of the first process that joins; a process that
 /// joins later with a different one is refused with a [`ContractConflict`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
@@ -90,6 +93,20 @@ impl Contract {
     #[must_use]
     pub fn of_one_rank(model_key: ModelKey, block_bytes: u64) -> Self {
         Self { model_key, parts: vec![Part { bytes: block_bytes, ranks: vec![0] }], ..Self::default() }
+    }
+
+    /// Contract of an engine whose connector is off. It has no blocks, and only gives routers the names of the model.
+    #[must_use]
+    pub fn off(aliases: Vec<String>) -> Self {
+        let model = aliases.first().cloned().unwrap_or_default();
+        let model_key = ModelKey { model, layout: OFF_LAYOUT.to_owned(), ..ModelKey::default() };
+        Self { model_key, aliases, ..Self::default() }
+    }
+
+    /// Whether this is a contract of [`Self::off`].
+    #[must_use]
+    pub fn is_off(&self) -> bool {
+        self.parts.is_empty() && self.model_key.layout == OFF_LAYOUT
     }
 
     /// Size of a whole block in bytes. Saturates if an engine claims more than a `u64` holds.

@@ -139,7 +139,10 @@ impl Models {
             // An endpoint may outlive its node, and loads no blocks then.
             let node = spec.node.as_ref().and_then(|node| roster.nodes.get(node));
             for (contract, key) in spec.attached() {
-                building.contract(contract, key, &engine.endpoint, node);
+                match contract.is_off() {
+                    true => building.without_connector(contract, &engine.endpoint),
+                    false => building.contract(contract, key, &engine.endpoint, node),
+                }
             }
             building.engine(engine);
         }
@@ -360,6 +363,15 @@ impl Building<'_> {
             let node = node.map(|node| node.id.clone());
             let served = Served { endpoint, node, tier_tokens, contract: Some(id), key: None, takes_salt: true };
             self.model(name).serve(served, Some(key.clone()));
+        }
+    }
+
+    /// Adds the models of an engine whose connector is off. Its contract only names them: it loads nothing from its node.
+    fn without_connector(&mut self, contract: &Contract, endpoint: &Arc<Endpoint>) {
+        for name in names(contract) {
+            let endpoint = Arc::clone(endpoint);
+            let served = Served { endpoint, node: None, tier_tokens: 0, contract: None, key: None, takes_salt: true };
+            self.model(name).serve(served, None);
         }
     }
 

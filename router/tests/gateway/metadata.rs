@@ -188,6 +188,25 @@ async fn blocks_are_looked_up_by_the_revision_that_the_engines_weights_have_now(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_engine_whose_connector_is_off_is_served_without_blocks_of_its_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let ca = Ca::init(folder.path(), "test").unwrap();
+    let (_metadata, addr) = member(folder.path(), &ca).await;
+    let mut engine = Engine::start().await;
+    let cluster = router(folder.path(), &ca, "router-1", addr).await;
+    let n1 = node(folder.path(), &ca, "n1", addr);
+    let here = join(&n1, "n1").await;
+    let mut spec = spec("e1", &engine, "n1");
+    spec.contracts = vec![weft_types::Contract::off(contract().aliases)];
+    n1.put_endpoint(&spec, DEADLINE).await.unwrap();
+    cluster.metric("weft_router_endpoints{state=\"healthy\"} 1").await;
+    let (content, tokens) = prompt();
+    store_under(&spec.contracts[0].model_key, &n1, &here, &tokens, 8).await;
+    cluster.metric("weft_follower_blocks 8").await;
+    assert_eq!(asked(&cluster, &mut [&mut engine], CHAT, &chat(&content, false)).await, is("e1", 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prefetch_hint_names_the_peer_that_has_the_blocks() {
     let folder = tempfile::tempdir().unwrap();
     let ca = Ca::init(folder.path(), "test").unwrap();
