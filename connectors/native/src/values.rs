@@ -31,6 +31,12 @@ const VALUES_AT_ONCE: usize = 16;
 /// Threads that copy and hash values, at about a gigabyte a second each.
 const THREADS: usize = 2;
 
+/// Error of a job that could not store all of its values.
+const REFUSED: &str = "weft has not stored all values: its node is away, draining or full, or a value is too long";
+
+/// A job that has ended: its number, whether it succeeded, its error, and the result for each key.
+type Completion = (u64, bool, &'static str, Vec<bool>);
+
 /// Values by key. Safe from any thread. A daemon that is gone or hangs is a miss.
 #[pyclass(frozen, module = "weft_kv._native")]
 #[derive(Debug)]
@@ -46,7 +52,7 @@ pub(crate) struct ValueClient {
 #[derive(Debug)]
 struct Completions {
     event: OwnedFd,
-    jobs: Mutex<Vec<(u64, Vec<bool>)>>,
+    jobs: Mutex<Vec<Completion>>,
 }
 
 /// A value is a head block, named by the key, and the part blocks that the head lists.
@@ -120,13 +126,15 @@ impl ValueClient {
 
     /// Looks up values, and fetches them to this host. Returns the number of the job.
     fn submit_batch_exists(&self, keys: Vec<String>) -> u64 {
-        self.submit(keys.into_iter().map(|key| (key, ())), async |store, key, ()| store.find(&key).await.is_some())
+        self.submit(keys.into_iter().map(|key| (key, ())), None, async |store, key, ()| {
+            store.find(&key).await.is_some()
+        })
     }
 
     /// Copies values into buffers, one for each key and exactly as long. Returns the number of the job.
     fn submit_batch_get(&self, keys: Vec<String>, buffers: Vec<Bound<'_, PyAny>>) -> PyResult<u64> {
         let buffers = paired(&keys, &buffers, Writable::whole)?;
-        Ok(self.submit(keys.into_iter().zip(buffers), async |store, key, mut buffer| {
+        Ok(self.submit(keys.into_iter().zip(buffers), None, async |store, key, mut buffer| {
             store.get(&key, buffer.bytes()).await
         }))
     }
@@ -134,17 +142,16 @@ impl ValueClient {
     /// Stores buffers as values. Returns the number of the job.
     fn submit_batch_set(&self, keys: Vec<String>, buffers: Vec<Bound<'_, PyAny>>) -> PyResult<u64> {
         let buffers = paired(&keys, &buffers, Readable::whole)?;
-        Ok(self.submit(keys.into_iter().zip(buffers), async |store, key, buffer| store.set(&key, buffer.bytes()).await))
+        Ok(self.submit(keys.into_iter().zip(buffers), Some(REFUSED), async |store, key, buffer| {
+            store.set(&key, buffer.bytes()).await
+        }))
     }
 
-    /// Takes the jobs that have ended: number, `True`, an empty error, and for each key whether it succeeded.
-    fn drain_completions(&self) -> Vec<(u64, bool, &'static str, Vec<bool>)> {
+    /// Takes the jobs that have ended: number, success, error, and for each key whether it succeeded.
+    fn drain_completions(&self) -> Vec<Completion> {
         // Only resets the event: its count does not matter.
         let _: Result<usize, _> = rustix::io::read(&self.completions.event, &mut [0_u8; 8]);
         std::mem::take(&mut *self.completions.jobs.lock())
-            .into_iter()
-            .map(|(job, keys)| (job, true, "", keys))
-            .collect()
     }
 
     /// Detaches, and abandons the jobs that run.
@@ -157,7 +164,10 @@ impl ValueClient {
 
 impl ValueClient {
     /// Starts a job: `each` for every key, several at the same time. Returns the number of the job.
-    fn submit<T, F, D>(&self, keys: impl Iterator<Item = (String, T)>, each: F) -> u64
+    ///
+    /// With an `error`, the job fails if any key does. LMCache ignores the keys' results of a store, and discards those
+    /// of a lookup that has failed.
+    fn submit<T, F, D>(&self, keys: impl Iterator<Item = (String, T)>, error: Option<&'static str>, each: F) -> u64
     where
         T: Send + 'static,
         F: Fn(Arc<Store>, String, T) -> D + Send + Sync + 'static,
@@ -169,8 +179,9 @@ impl ValueClient {
         let keys: Vec<_> = keys.collect();
         self.handle.spawn(async move {
             let each = keys.into_iter().map(|(key, buffer)| each(Arc::clone(&store), key, buffer));
-            let done = stream::iter(each).buffered(VALUES_AT_ONCE).collect().await;
-            completions.jobs.lock().push((job, done));
+            let done: Vec<bool> = stream::iter(each).buffered(VALUES_AT_ONCE).collect().await;
+            let error = error.filter(|_| done.contains(&false));
+            completions.jobs.lock().push((job, error.is_none(), error.unwrap_or_default(), done));
             let _: Result<usize, _> = rustix::io::write(&completions.event, &1_u64.to_le_bytes());
         });
         job
