@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from weft_kv import BlockHasher, Client, Contract
+from weft_kv._native import Identity, ValueClient
 
 BLOCK_BYTES = 10_000
 BLOCKS = 12
@@ -185,7 +186,47 @@ class TwoNodes(unittest.TestCase):
         other.close()
 
 
+class Identities(unittest.TestCase):
+    def identified(self, socket: str, name: str, digest: str) -> Client:
+        identity = Identity(digest, {"weights": digest}, may_inherit=True)
+        client = Client(socket, contract(), endpoint=name, url="http://127.0.0.1:1", identity=identity)
+        self.addCleanup(client.close)
+        becomes(client, attached=True)
+        return client
+
+    def test_the_first_identity_inherits_from_an_engine_without_one(self):
+        old = attached(SOCKETS[0], "py-old")
+        old.store(BlockHasher(contract()).hash([7] * 64), rows(1, 0))
+        self.assertIsNone(old.inherits)
+        old.close()
+        heir = self.identified(SOCKETS[1], "py-heir", "a")
+        self.assertIs(heir.inherits, True)
+        self.assertIs(self.identified(SOCKETS[0], "py-rival", "b").inherits, False)
+        heir.identify(Identity("c", {}, may_inherit=False))
+        self.assertIs(heir.inherits, False)
+
+    def test_only_misuse_raises(self):
+        client = Client("/nonexistent/engine.sock", contract(), endpoint="py-none", url="http://127.0.0.1:1")
+        self.addCleanup(client.close)
+        for reason in ("weights", "adapter", "media", "embeddings", "streamed_input", "stale_cache"):
+            client.count_unidentified(reason)
+        client.count_verification(64)
+        client.count_verification(64, "layer 3 differs")
+        self.assertRaisesRegex(ValueError, "not a reason", client.count_unidentified, "other")
+        self.assertRaisesRegex(ValueError, "digest", Identity, "", {}, may_inherit=True)
+
+
 class Absence(unittest.TestCase):
+    def test_a_refused_store_of_values_fails_and_a_miss_does_not(self):
+        client = ValueClient("/nonexistent/engine.sock", endpoint="py-values")
+        self.addCleanup(client.close)
+        client.submit_batch_set(["key"], [b"value"])
+        ((_, succeeded, error, keys),) = await_that(client.drain_completions)
+        self.assertEqual((succeeded, keys), (False, [False]))
+        self.assertIn("not stored", error)
+        job = client.submit_batch_exists(["key"])
+        self.assertEqual(await_that(client.drain_completions), [(job, True, "", [False])])
+
     def test_no_daemon_is_a_miss_and_says_why(self):
         client = Client("/nonexistent/engine.sock", contract(), endpoint="py-none", url="http://127.0.0.1:1")
         hashes = BlockHasher(contract()).hash(list(range(64)))

@@ -8,8 +8,23 @@ __version__: str
 def log_to_stderr(level: str) -> None:
     """Write the client's log to stderr, from ``level`` up. Only the first call has an effect."""
 
-def report_off(socket: str | PathLike[str], endpoint: str, reason: str) -> None:
-    """Tell the node that this engine runs without weft, and why, for as long as this process lives. Returns at once."""
+def report_off(
+    socket: str | PathLike[str], endpoint: str, reason: str, *, url: str | None = None, models: Sequence[str] = ...
+) -> None:
+    """Tell the node that this engine runs without weft, and why, for as long as this process lives. Returns at once.
+
+    With ``url`` and ``models``, the node registers the engine, so that routers send it requests. If a ``Client`` of the
+    engine is still attached, ``url`` has to be the same as there.
+    """
+
+class Identity:
+    """All that an engine's KV bytes depend on: a digest, and the settings that it covers, which operators are shown."""
+
+    def __new__(cls, digest: str, settings: Mapping[str, str], *, may_inherit: bool) -> Identity:
+        """``may_inherit``: the engine may use what engines without an identity have stored under its contract."""
+    @property
+    def digest(self) -> str:
+        """The digest."""
 
 class Contract:
     """What engines must have in common to share KV bytes.
@@ -103,6 +118,7 @@ class Client:
         deadline: float = 1.0,
         rank: int | None = None,
         tenant: str | None = None,
+        identity: Identity | None = None,
     ) -> Client:
         """Attach the engine, once, with its first rank; or, with ``rank``, another process of the engine as that rank.
 
@@ -138,6 +154,24 @@ class Client:
         """Report how fast the engine computes prompts: the node loads no block that is computed sooner. Never waits."""
     def revise(self, revision: str) -> None:
         """Report that the weights have changed, so that routers look up the engine's blocks by this revision. Never waits."""
+    def identify(self, identity: Identity) -> None:
+        """Report that the engine has another identity from now on. Never waits."""
+    @property
+    def inherits(self) -> bool | None:
+        """Whether to hash blocks with the contract's revision, instead of the digest of the last identity.
+
+        ``None`` until the node has answered. ``True`` becomes ``False`` if a restarted node finds the inheritance disputed.
+        """
+    def count_unidentified(self, reason: str) -> None:
+        """Count a request that has bypassed weft. Never waits.
+
+        ``reason``: ``weights``, ``adapter``, ``media``, ``embeddings``, ``streamed_input`` or ``stale_cache``.
+        """
+    def count_verification(self, tokens: int, mismatch: str | None = None) -> None:
+        """Count tokens that the engine has computed, and compared with what it could have loaded. Never waits.
+
+        ``mismatch`` says what differed. Operators see it until the client is closed, or gets another identity.
+        """
     def close(self) -> None:
         """Detach: the endpoint leaves the cluster. Afterwards every load is a miss."""
 
@@ -161,7 +195,10 @@ class ValueClient:
     def submit_batch_set(self, keys: Sequence[str], buffers: Sequence[Buffer]) -> int:
         """Store buffers as values. Returns the number of the job."""
     def drain_completions(self) -> list[tuple[int, bool, str, list[bool]]]:
-        """Take the jobs that have ended: number, ``True``, an empty error, and for each key whether it succeeded."""
+        """Take the jobs that have ended: number, success, error, and for each key whether it succeeded.
+
+        A store fails if any value was refused. A miss is no failure.
+        """
     def close(self) -> None:
         """Detach, and abandon the jobs that run."""
 

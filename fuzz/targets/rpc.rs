@@ -1,9 +1,10 @@
-//! All messages of the metadata service, by method number: each is refused, or decoded so that encoding it again is
-//! stable.
+//! All messages of the metadata service, and those of nodes about identities, by method number: each is refused, or
+//! decoded so that encoding it again is stable.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use weft_metadata_proto::v1::method::*;
+use weft_node::{AskHeir, AskIdentities, AskRevisions};
 use weft_types::rpc::{Message, Method};
 
 fn both<M: Method>(bytes: &[u8]) {
@@ -43,6 +44,9 @@ fuzz_target!(|input: (u8, &[u8])| {
         Audit::ID => both::<Audit>(bytes),
         Revoked::ID => both::<Revoked>(bytes),
         Backup::ID => both::<Backup>(bytes),
+        AskHeir::ID => both::<AskHeir>(bytes),
+        AskIdentities::ID => both::<AskIdentities>(bytes),
+        AskRevisions::ID => both::<AskRevisions>(bytes),
         _ => {}
     }
 });

@@ -5,9 +5,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use weft_types::{Contract, ContractId, EndpointId};
+use weft_types::{Contract, EndpointId};
 
+use crate::identities::{EngineIdentity, Identities};
 use crate::report::DeviceHeld;
+
+/// Bytes of settings in an answer to operators: 2 MiB, half of a message, and enough for a hundred engines. Further
+/// engines are shown without theirs.
+const SETTINGS_BYTES_MAX: usize = 2 << 20;
 
 /// Attached engines, by session. There are no more than connections.
 #[derive(Debug, Default)]
@@ -15,12 +20,18 @@ pub(crate) struct AttachedEngines {
     engines: Mutex<BTreeMap<u64, Entry>>,
     /// Engines whose connector has turned itself off, with the reason.
     off: Mutex<BTreeMap<u64, (EndpointId, String)>>,
+    /// Engines, or ranks of them, whose verification has failed, with what differed.
+    mismatches: Mutex<BTreeMap<u64, (EndpointId, String)>>,
 }
 
 #[derive(Debug)]
 struct Entry {
     endpoint: EndpointId,
-    contract: ContractId,
+    contract: Contract,
+    /// The revision that it is listed with.
+    revision: String,
+    /// The settings of its identity.
+    settings: BTreeMap<String, String>,
     block_bytes: u64,
     device: Arc<Mutex<DeviceHeld>>,
 }
@@ -36,7 +47,9 @@ impl AttachedEngines {
     ) {
         let entry = Entry {
             endpoint: endpoint.clone(),
-            contract: contract.id(),
+            contract: contract.clone(),
+            revision: contract.model_key.revision.clone(),
+            settings: BTreeMap::new(),
             block_bytes: contract.block_bytes(),
             device: Arc::clone(device),
         };
@@ -52,6 +65,52 @@ impl AttachedEngines {
     pub(crate) fn remove(&self, session: u64) {
         self.engines.lock().remove(&session);
         self.off.lock().remove(&session);
+        self.mismatches.lock().remove(&session);
+    }
+
+    /// Records the settings of a new identity, which ends the session's mismatch.
+    pub(crate) fn identify(&self, session: u64, settings: BTreeMap<String, String>) {
+        self.mismatches.lock().remove(&session);
+        if let Some(entry) = self.engines.lock().get_mut(&session) {
+            entry.settings = settings;
+        }
+    }
+
+    /// Records the revision that an engine is listed with.
+    pub(crate) fn revise(&self, session: u64, revision: &str) {
+        if let Some(entry) = self.engines.lock().get_mut(&session) {
+            revision.clone_into(&mut entry.revision);
+        }
+    }
+
+    /// Records a failed verification. Returns whether the session had none.
+    pub(crate) fn insert_mismatch(&self, session: u64, endpoint: EndpointId, description: String) -> bool {
+        self.mismatches.lock().insert(session, (endpoint, description)).is_none()
+    }
+
+    /// Engines whose verification has failed, with what differed.
+    pub(crate) fn mismatches(&self) -> BTreeMap<EndpointId, String> {
+        self.mismatches.lock().values().cloned().collect()
+    }
+
+    /// The identities of the engines that store blocks.
+    pub(crate) fn identities(&self) -> Identities {
+        let off = self.off();
+        let mut engines = Vec::new();
+        let mut bytes = 0;
+        for entry in self.engines.lock().values() {
+            if entry.block_bytes == 0 || off.contains_key(&entry.endpoint) {
+                continue;
+            }
+            bytes += weft_types::codec::encode(&entry.settings).len();
+            engines.push(EngineIdentity {
+                endpoint: entry.endpoint.clone(),
+                contract: entry.contract.clone(),
+                revision: entry.revision.clone(),
+                settings: if bytes <= SETTINGS_BYTES_MAX { entry.settings.clone() } else { BTreeMap::new() },
+            });
+        }
+        Identities { engines, mismatches: self.mismatches() }
     }
 
     /// Why the connectors of engines have turned themselves off.
@@ -78,7 +137,8 @@ impl AttachedEngines {
         for entry in self.engines.lock().values() {
             engines.push(json!({
                 "endpoint": entry.endpoint.to_string(),
-                "contract": entry.contract.to_string(),
+                "contract": entry.contract.id().to_string(),
+                "revision": entry.revision,
                 "device_blocks": entry.device.lock().len(),
             }));
         }

@@ -6,7 +6,7 @@ mod object;
 
 use std::sync::Arc;
 
-use prometheus::{IntCounter, IntCounterVec, IntGaugeVec};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 use weft_store::Held;
 use weft_types::{Tier, when_asked};
 
@@ -27,6 +27,8 @@ const OTHER_TENANTS: &str = "(others)";
 when_asked! {
     /// What the node holds.
     pub(crate) struct Holdings(tiers: Tiers, engines: Arc<AttachedEngines>) {
+        /// Engines that have computed other KV than they could have loaded. The node's log and `weft status` say more.
+        mismatched: IntGauge("weft_node_mismatched_engines"),
         /// Blocks held, by tier; in device memory, as engines report it.
         blocks: IntGaugeVec("weft_node_blocks"; "tier"),
         /// Bytes of blocks held, by tier; in device memory, as engines report it.
@@ -98,6 +100,7 @@ impl Holdings {
         advance(&self.evicted_unused, evicted.unused);
         advance(&self.evicted_for.with_label_values(&["over_quota"]), evicted.over_quota);
         advance(&self.evicted_for.with_label_values(&["over_share"]), evicted.over_share);
+        self.mismatched.set(saturating(self.engines.mismatches().len() as u64));
         self.count_tenants();
     }
 

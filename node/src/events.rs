@@ -10,6 +10,7 @@ mod unattached;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::Registry;
@@ -21,6 +22,9 @@ use weft_types::{EndpointId, ModelKey};
 pub(crate) use self::unattached::list;
 use crate::config::EngineConfig;
 use crate::report::{DeviceHeld, ReporterHandle};
+
+/// Longest wait for an attached engine's first message, which its client sends at once.
+const INTRODUCED_WAIT: Duration = Duration::from_secs(1);
 
 /// The engines in the configuration cannot be followed.
 #[derive(Debug, thiserror::Error)]
@@ -75,11 +79,12 @@ impl Events {
     }
 
     /// Follows an engine until the guard is dropped; `None` if its events are not configured. `key` changes with the
-    /// engine's weights.
+    /// engine's weights. It is not read before `introduced`, or replayed events would be hashed with the wrong revision.
     pub(crate) fn follow(
         &self,
         endpoint: &EndpointId,
         key: watch::Receiver<ModelKey>,
+        introduced: Option<CancellationToken>,
         device: &Arc<Mutex<DeviceHeld>>,
         reporter: Option<ReporterHandle>,
         stop: &CancellationToken,
@@ -93,6 +98,9 @@ impl Events {
         let guard = stop.clone().drop_guard();
         tokio::spawn(async move {
             let _turn = turn.lock().await;
+            if let Some(introduced) = introduced {
+                _ = tokio::time::timeout(INTRODUCED_WAIT, introduced.cancelled()).await;
+            }
             let changed = move |changes: &[_]| {
                 device.lock().follow(changes);
                 if let Some(reporter) = &reporter {

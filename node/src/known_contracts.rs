@@ -12,16 +12,21 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use weft_service::files::replace;
-use weft_types::{Contract, ModelKey, control_message, methods};
+use weft_types::{Contract, ContractId, ModelKey, control_message, methods};
 
 /// Most contracts that are kept: 256, of some 500 bytes each. A host changes its model a few times a day at most, and its
 /// tiers are full of newer blocks by then.
 const KEPT_MAX: usize = 256;
 
+/// Most revisions that are kept of a contract: 16. Where weights change more often, nobody loads the older blocks.
+const REVISIONS_MAX: usize = 16;
+
 // Procedures 60 to 79 are the node's.
 methods! {
     /// Returns the contracts of engines that have used this node. For operators.
     pub AskContracts = 67, "contracts": ContractsRequest => ContractsResponse;
+    /// Returns the contracts that engines have attached with, and the revisions of their blocks. For operators.
+    pub AskRevisions = 74, "revisions": () => RevisionsResponse;
 }
 
 /// Request of [`AskContracts`].
@@ -35,14 +40,34 @@ pub struct ContractsResponse {
     pub contracts: Vec<Contract>,
 }
 
-control_message!(ContractsRequest, ContractsResponse);
+/// Response of [`AskRevisions`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RevisionsResponse {
+    /// Each contract, with the revisions that its engines have hashed blocks with.
+    pub contracts: Vec<(Contract, Vec<String>)>,
+}
+
+control_message!(ContractsRequest, ContractsResponse, RevisionsResponse);
+
+/// A contract that an engine has attached with. Earlier releases ignore the other fields, and do not write them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Entry {
+    #[serde(flatten)]
+    contract: Contract,
+    /// No engine without an identity has loaded or stored blocks under it.
+    #[serde(default)]
+    only_identified: bool,
+    /// Revisions that its engines were listed with, the newest last.
+    #[serde(default)]
+    revisions: Vec<String>,
+}
 
 /// The contracts, in memory and in a file.
 #[derive(Debug)]
 pub(crate) struct KnownContracts {
     file: PathBuf,
     /// The newest last.
-    known: Mutex<Vec<Contract>>,
+    known: Mutex<Vec<Entry>>,
     /// Held while the file is written.
     writing: Mutex<()>,
 }
@@ -66,35 +91,81 @@ impl KnownContracts {
         Arc::new(Self { file, known: Mutex::new(known), writing: Mutex::default() })
     }
 
-    /// All of them, the newest last.
+    /// All of them, the newest last. Each is followed by a copy for each other revision of its blocks.
     pub(crate) fn all(&self) -> Vec<Contract> {
-        self.known.lock().clone()
-    }
-
-    /// Adds the contract of an engine whose weights have changed. It differs only in the revision from a known one.
-    pub(crate) fn revise(self: &Arc<Self>, key: &ModelKey) {
-        let is_revised = |contract: &&Contract| {
-            let known = &contract.model_key;
-            *key == ModelKey { revision: key.revision.clone(), ..known.clone() }
-        };
-        let former = self.known.lock().iter().rev().find(is_revised).cloned();
-        if let Some(former) = former {
-            self.add(&Contract { model_key: key.clone(), ..former });
+        let mut all = Vec::new();
+        for Entry { contract, revisions, .. } in self.known.lock().iter() {
+            all.push(contract.clone());
+            for revision in revisions.iter().filter(|revision| **revision != contract.model_key.revision) {
+                let model_key = ModelKey { revision: revision.clone(), ..contract.model_key.clone() };
+                all.push(Contract { model_key, ..contract.clone() });
+            }
         }
+        all
     }
 
-    /// Adds the contract of an engine. Does not wait for the file system.
+    /// All of them, with the revisions of their blocks.
+    pub(crate) fn revisions(&self) -> RevisionsResponse {
+        let mut contracts = Vec::new();
+        for Entry { contract, only_identified, mut revisions } in self.known.lock().iter().cloned() {
+            if !only_identified && !revisions.contains(&contract.model_key.revision) {
+                revisions.push(contract.model_key.revision.clone());
+            }
+            contracts.push((contract, revisions));
+        }
+        RevisionsResponse { contracts }
+    }
+
+    /// Whether an engine without an identity has used the contract at this node.
+    pub(crate) fn is_used_without_identity(&self, contract: ContractId) -> bool {
+        self.known.lock().iter().any(|entry| !entry.only_identified && entry.contract.id() == contract)
+    }
+
+    /// Records that an engine without an identity uses a known contract.
+    pub(crate) fn use_without_identity(self: &Arc<Self>, contract: ContractId) {
+        self.change(contract, |entry| entry.only_identified = false);
+    }
+
+    /// Records a revision that an engine of a known contract hashes its blocks with.
+    pub(crate) fn revise(self: &Arc<Self>, contract: ContractId, revision: &str) {
+        self.change(contract, |Entry { revisions, .. }| {
+            revisions.retain(|known| known != revision);
+            revisions.push(revision.to_owned());
+            revisions.drain(..revisions.len().saturating_sub(REVISIONS_MAX));
+        });
+    }
+
+    /// Adds the contract of an engine.
     pub(crate) fn add(self: &Arc<Self>, contract: &Contract) {
         let mut known = self.known.lock();
-        if known.contains(contract) {
+        if known.iter().any(|entry| entry.contract == *contract) {
             return;
         }
+        let contract = contract.clone();
         // The same model key, with other names or another tokenizer.
-        known.retain(|one| one.model_key != contract.model_key);
-        known.push(contract.clone());
+        let entry = match known.iter().position(|entry| entry.contract.model_key == contract.model_key) {
+            Some(at) => Entry { contract, ..known.remove(at) },
+            None => Entry { contract, only_identified: true, revisions: Vec::new() },
+        };
+        known.push(entry);
         let surplus = known.len().saturating_sub(KEPT_MAX);
         known.drain(..surplus);
         drop(known);
+        self.save();
+    }
+
+    fn change(self: &Arc<Self>, contract: ContractId, change: impl FnOnce(&mut Entry)) {
+        let mut known = self.known.lock();
+        let Some(entry) = known.iter_mut().find(|entry| entry.contract.id() == contract) else { return };
+        let before = entry.clone();
+        change(entry);
+        if *entry != before {
+            self.save();
+        }
+    }
+
+    /// Writes the file. Does not wait for the file system.
+    fn save(self: &Arc<Self>) {
         let this = Arc::clone(self);
         let started = std::thread::Builder::new().name("weft-contracts".into()).spawn(move || {
             if let Err(error) = this.write() {
@@ -108,7 +179,7 @@ impl KnownContracts {
 
     fn write(&self) -> io::Result<()> {
         let _one = self.writing.lock();
-        let text = serde_json::to_vec(&self.all())?;
+        let text = serde_json::to_vec(&*self.known.lock())?;
         replace(&self.file, &text, 0o644)
     }
 }
@@ -146,9 +217,29 @@ mod tests {
         let known = KnownContracts::open(folder.path());
         known.add(&contract("m"));
         let revised = ModelKey { revision: "2".to_owned(), ..contract("m").model_key };
-        known.revise(&revised);
-        known.revise(&ModelKey { model: "other".to_owned(), ..revised.clone() });
+        known.revise(contract("m").id(), "2");
+        known.revise(contract("other").id(), "2");
+        assert_eq!(known.revisions().contracts, [(contract("m"), vec!["2".to_owned()])]);
         assert_eq!(known.all(), [contract("m"), Contract { model_key: revised, ..contract("m") }]);
+    }
+
+    #[test]
+    fn the_file_is_shared_with_earlier_releases_whose_engines_had_no_identity() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("contracts.json");
+        fs::write(&file, serde_json::to_vec(&[contract("old")]).unwrap()).unwrap();
+        let known = KnownContracts::open(folder.path());
+        known.add(&contract("old"));
+        known.add(&contract("new"));
+        for revision in 0..=REVISIONS_MAX {
+            known.revise(contract("new").id(), &revision.to_string());
+        }
+        known.write().unwrap();
+        let again = KnownContracts::open(folder.path());
+        assert_eq!(["old", "new"].map(|model| again.is_used_without_identity(contract(model).id())), [true, false]);
+        assert_eq!(again.revisions().contracts[1].1.len(), REVISIONS_MAX);
+        let earlier: Vec<Contract> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+        assert_eq!(earlier, [contract("old"), contract("new")]);
     }
 
     #[test]
@@ -167,6 +258,8 @@ mod tests {
         assert!(encode(&ContractsRequest {}).is_empty());
         let one = contract("m");
         let bytes = [&[1], &*encode(&one)].concat();
+        let revisions = RevisionsResponse { contracts: vec![(one.clone(), vec!["r".to_owned()])] };
+        assert_eq!(encode(&revisions), [&bytes[..], &[1, 1, b'r']].concat());
         assert_eq!(encode(&ContractsResponse { contracts: vec![one] }), bytes);
     }
 }

@@ -18,7 +18,8 @@
 //! # Invariants
 //! - a block is served only if all 32 bytes of its hash match. If it came from a peer or from disk, its data was
 //!   verified against its writer's checksum before it could be found;
-//! - an engine waits for metadata only when it attaches for the first time, and then for two seconds at most;
+//! - an engine waits for metadata only when it attaches for the first time, and then for two seconds at most. It
+//!   learns within four more whether its identity inherits;
 //! - blocks that a lease pins are not evicted, as long as leases pin no more than half of a contract's memory here;
 //! - a tenant that has used up its quota makes room for new blocks among its own;
 //! - whatever fails ends in a miss. It costs one deadline, and is then left alone for a while.
@@ -39,6 +40,8 @@ mod fetch;
 #[cfg(test)]
 mod fixtures;
 mod handover;
+mod heirs;
+mod identities;
 mod inspect;
 mod inventory;
 mod keep;
@@ -66,6 +69,8 @@ pub use disk::DiskFault;
 pub use drain::{Drain, DrainPhase, DrainProgress, DrainRequest};
 pub use events::EventsFault;
 pub use handover::{NotTaken, Offer, OfferRequest, OfferResponse};
+pub use heirs::{AskHeir, HeirRecord, HeirRequest};
+pub use identities::{AskIdentities, Difference, EngineIdentity, Identities};
 pub use inspect::{
     DiskInspected, FlightInspected, Inspect, InspectRequest, InspectResponse, ObjectInspected, RegionInspected,
 };
@@ -73,7 +78,7 @@ pub use inventory::{
     AskClock, AskCompression, Clock, CompressedTier, CompressedTiers, Inventory, InventoryRequest, InventoryResponse,
 };
 pub use keep::{AskPromised, PromisedBlocks};
-pub use known_contracts::{AskContracts, ContractsRequest, ContractsResponse};
+pub use known_contracts::{AskContracts, AskRevisions, ContractsRequest, ContractsResponse, RevisionsResponse};
 pub use node::{BindError, Node};
 pub use object::{AskBucket, BucketRequest, BucketResponse, ObjectConfig, ObjectFault};
 pub use owner::{Cluster, OwnerFault};

@@ -5,12 +5,14 @@ use weft_types::{by_label, metrics};
 
 mod disk;
 mod handover;
+mod identity;
 mod object;
 mod operations;
 mod turnover;
 
 pub(crate) use self::disk::{Demotions, Promotions};
 pub(crate) use self::handover::{Handovers, Offers};
+use self::identity::IdentityMetrics;
 pub(crate) use self::object::ObjectMetrics;
 pub(crate) use self::operations::Operations;
 pub(crate) use self::turnover::TurnoverHistogram;
@@ -31,6 +33,7 @@ metrics! {
         off_engines: IntGauge("weft_node_off_engines"),
         /// 1 once the node drains.
         draining: IntGauge("weft_node_draining"),
+        identity: IdentityMetrics,
         loaded: Loaded,
         loaded_bytes: LoadedBytes,
         /// Tokens of the blocks that engines requested, by model, and by where the blocks were.

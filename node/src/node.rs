@@ -41,6 +41,7 @@ use crate::config::Config;
 use crate::disk;
 use crate::events::{self, Events};
 use crate::fetch::{FetchTimeouts, Fetcher};
+use crate::heirs::Heirs;
 use crate::known_contracts::KnownContracts;
 use crate::metrics::{Metrics, TurnoverHistogram};
 use crate::owner::{HostPlace, Owner};
@@ -145,9 +146,11 @@ impl Node {
         let joining = fabric.as_ref().filter(|_| !config.metadata.is_empty());
         let clustered = joining.map(|fabric| Clustered::join(&basis, &tiers, fabric, boot.incarnation));
         let fetcher = start_fetcher(&basis, &tiers, clustered.as_ref());
+        let peers = clustered.as_ref().map(|clustered| clustered.heir_peers(config.name.clone()));
+        let heirs = Heirs::open(&config.state_dir, Arc::clone(&contracts), tiers.clone(), peers);
         match (&clustered, &fetcher, &fabric) {
             (Some(clustered), Some(fetcher), _) => {
-                clustered.serve(&basis, &tiers, fetcher, &engines, &contracts, &draining);
+                clustered.serve(&basis, &tiers, fetcher, &engines, (&contracts, &heirs), &draining);
             }
             (_, _, Some(fabric)) => fabric.control.serve(Routes::new()),
             _ => {}
@@ -165,6 +168,7 @@ impl Node {
             reporter: clustered.as_ref().map(|clustered| clustered.reporter.clone()),
             engines,
             contracts,
+            heirs,
             refusals: Refusals::default(),
             events: followed,
             metrics,

@@ -33,6 +33,7 @@ mod config;
 mod deleted;
 mod environment;
 mod failure;
+mod heir;
 mod listing;
 #[cfg(test)]
 mod mock;

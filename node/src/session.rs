@@ -8,6 +8,7 @@
 //!   ended because the node stops, or has the engine attach again.
 
 mod handshake;
+mod identity;
 mod off;
 mod refusals;
 mod requests;
@@ -31,6 +32,7 @@ use self::requests::Engine;
 use crate::attached_engines::AttachedEngines;
 use crate::events::Events;
 use crate::fetch::Fetcher;
+use crate::heirs::Heirs;
 use crate::known_contracts::KnownContracts;
 use crate::metrics::Metrics;
 use crate::quarantine::Quarantine;
@@ -64,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) reporter: Option<ReporterHandle>,
     pub(crate) engines: Arc<AttachedEngines>,
     pub(crate) contracts: Arc<KnownContracts>,
+    pub(crate) heirs: Arc<Heirs>,
     pub(crate) refusals: Refusals,
     pub(crate) events: Events,
     pub(crate) metrics: Metrics,
@@ -86,6 +89,8 @@ enum SessionError {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Ledger(#[from] weft_store::LedgerError),
+    #[error(transparent)]
+    Digest(#[from] weft_attach::InvalidDigest),
     #[error("metadata refused the endpoint: {0}")]
     Verdict(String),
     #[error("the node is stopping")]
@@ -168,6 +173,7 @@ impl Attachment {
             let requests = self.engine.serve(shared, &mut frames, &answers);
             tokio::select! {
                 end = requests => end,
+                never = self.engine.identity.answer(shared, &answers) => match never {},
                 reason = refused(&mut self.verdict) => Err(SessionError::Verdict(reason)),
                 () = announce(shared, &answers) => Err(SessionError::Stopped),
                 () = self.engine.arena().given_up() => Err(SessionError::ArenaGivenUp),

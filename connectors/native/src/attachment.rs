@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weft_node_client::{AttachConfig, NodeClient};
+use weft_node_client::{AttachConfig, IdentityReport, NodeClient};
 
 /// Wait before the second attempt. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -15,6 +15,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// A client that is being attached. Afterwards, it re-attaches on its own.
 #[derive(Debug, Default)]
 pub(crate) struct Attachment {
+    pub(crate) identity: Arc<IdentityReport>,
     client: OnceLock<NodeClient>,
     fault: Mutex<Option<String>>,
     /// Revision of the engine's weights, if they changed before it was attached.
@@ -50,11 +51,7 @@ impl Attachment {
     pub(crate) async fn establish(self: Arc<Self>, config: AttachConfig, rank: Option<u16>) {
         let mut backoff = BACKOFF_MIN;
         loop {
-            let attached = match rank {
-                Some(rank) => NodeClient::join(config.clone(), rank).await,
-                None => NodeClient::attach(config.clone()).await,
-            };
-            match attached {
+            match NodeClient::attach_as(config.clone(), rank, Arc::clone(&self.identity)).await {
                 Ok(client) => {
                     *self.fault.lock() = None;
                     // Only this task sets it.

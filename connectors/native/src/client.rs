@@ -16,6 +16,7 @@ use crate::attachment::Attachment;
 use crate::buffer::{Readable, Writable};
 use crate::contract::Contract;
 use crate::hashes;
+use crate::identity::{self, Identity};
 use crate::lookup::{Lookup, PendingBlocks, copy_rows};
 use crate::pieces::Pieces;
 
@@ -80,7 +81,8 @@ impl From<weft_node_client::Stored> for Stored {
 #[pymethods]
 impl Client {
     #[new]
-    #[pyo3(signature = (socket, contract, *, endpoint, url, deadline=1.0, rank=None, tenant=None))]
+    #[pyo3(signature = (socket, contract, *, endpoint, url, deadline=1.0, rank=None, tenant=None, identity=None))]
+    #[expect(clippy::too_many_arguments, reason = "they are keyword arguments in Python")]
     fn new(
         socket: PathBuf,
         contract: &Contract,
@@ -89,6 +91,7 @@ impl Client {
         deadline: f64,
         rank: Option<u16>,
         tenant: Option<&str>,
+        identity: Option<&Identity>,
     ) -> PyResult<Self> {
         let block_bytes = contract.rank_bytes(rank.unwrap_or(0))?;
         let tenant: Option<TenantId> =
@@ -108,6 +111,9 @@ impl Client {
             .build()
             .map_err(|error| PyRuntimeError::new_err(format!("cannot start the threads of the client: {error}")))?;
         let attachment = Arc::<Attachment>::default();
+        if let Some(identity) = identity {
+            attachment.identity.identify(identity.inner.clone());
+        }
         runtime.spawn(Arc::clone(&attachment).establish(config, rank));
         Ok(Self {
             attachment,
@@ -248,6 +254,30 @@ impl Client {
         self.attachment.revise(revision);
     }
 
+    /// Reports that the engine has another identity from now on. Never waits.
+    fn identify(&self, identity: &Identity) {
+        self.attachment.identity.identify(identity.inner.clone());
+    }
+
+    /// Whether blocks are hashed with the contract's revision, instead of the digest of the last identity. `None` until
+    /// the node has answered.
+    #[getter]
+    fn inherits(&self) -> Option<bool> {
+        self.attachment.identity.inherits()
+    }
+
+    /// Counts a request that has bypassed weft. Never waits.
+    fn count_unidentified(&self, reason: &str) -> PyResult<()> {
+        self.attachment.identity.count_unidentified(identity::reason(reason)?);
+        Ok(())
+    }
+
+    /// Counts tokens that the engine has computed, and compared with what it could have loaded. Never waits.
+    #[pyo3(signature = (tokens, mismatch=None))]
+    fn count_verification(&self, tokens: u64, mismatch: Option<&str>) {
+        self.attachment.identity.count_verification(tokens, mismatch);
+    }
+
     /// Detaches: the endpoint leaves the cluster. Afterwards every load is a miss.
     fn close(&self, py: Python<'_>) {
         let Some(threads) = self.threads.lock().take() else { return };
@@ -309,7 +339,7 @@ impl Drop for Threads {
 }
 
 /// An incarnation that grows with every start of the engine: the time in milliseconds.
-fn boot_counter() -> u64 {
+pub(crate) fn boot_counter() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

@@ -22,6 +22,7 @@ mod contract;
 mod gpu;
 mod hasher;
 mod hashes;
+mod identity;
 mod lookup;
 mod off;
 mod pieces;
@@ -42,6 +43,8 @@ mod _native {
     use crate::gpu::GpuCopier;
     #[pymodule_export]
     use crate::hasher::BlockHasher;
+    #[pymodule_export]
+    use crate::identity::Identity;
     #[pymodule_export]
     use crate::lookup::Lookup;
     #[pymodule_export]

@@ -14,7 +14,10 @@ use crate::link::{ClientState, Link, node_micros};
 use crate::replace;
 use crate::store::{self, Fill, Stored};
 use crate::supervisor::supervise;
-use crate::{AttachError, LoadedBlock};
+use crate::{AttachError, IdentityReport, LoadedBlock};
+
+/// Longest wait of a new client for the answer to its identity: longer than a node takes to give up on its peers.
+const IDENTIFIED_WAIT: Duration = Duration::from_secs(5);
 
 /// How to attach.
 #[derive(Clone, Debug)]
@@ -54,7 +57,7 @@ impl NodeClient {
     /// # Errors
     /// The daemon does not run or refuses the engine, or its memory cannot be mapped.
     pub async fn attach(config: AttachConfig) -> Result<Self, AttachError> {
-        Self::attach_as(config, None).await
+        Self::attach_as(config, None, Arc::default()).await
     }
 
     /// Like [`Self::attach`], for a process that has the KV cache of one rank of an engine: it loads and stores that
@@ -63,17 +66,27 @@ impl NodeClient {
     /// # Errors
     /// As [`Self::attach`].
     pub async fn join(config: AttachConfig, rank: u16) -> Result<Self, AttachError> {
-        Self::attach_as(config, Some(rank)).await
+        Self::attach_as(config, Some(rank), Arc::default()).await
     }
 
-    async fn attach_as(config: AttachConfig, rank: Option<u16>) -> Result<Self, AttachError> {
-        let state = Arc::new(ClientState { rank, ..ClientState::default() });
+    /// Like [`Self::attach`], or with `rank` like [`Self::join`], for an engine that reports its identity. If it has one
+    /// already, this waits for [`IdentityReport::inherits`], unless the daemon hangs.
+    ///
+    /// # Errors
+    /// As [`Self::attach`].
+    pub async fn attach_as(
+        config: AttachConfig,
+        rank: Option<u16>,
+        identity: Arc<IdentityReport>,
+    ) -> Result<Self, AttachError> {
+        let state = Arc::new(ClientState { rank, identity, ..ClientState::default() });
         let link = Link::open(&config, &state).await?;
         let link = Arc::new(ArcSwapOption::new(Some(link)));
         let stop = CancellationToken::new();
         let deadline = config.deadline;
         tokio::spawn(supervise(config, Arc::clone(&state), Arc::downgrade(&link), stop.clone()));
         let guard = Arc::new(stop.clone().drop_guard());
+        _ = tokio::time::timeout(IDENTIFIED_WAIT, state.identity.settled()).await;
         Ok(Self { link, state, deadline, owner: Owner::NOBODY, stop, _stop_when_dropped: guard })
     }
 

@@ -20,6 +20,7 @@
 mod client;
 mod device;
 mod error;
+mod identity;
 mod link;
 mod loaded;
 mod off;
@@ -34,7 +35,8 @@ mod supervisor;
 
 pub use client::{AttachConfig, NodeClient};
 pub use error::AttachError;
+pub use identity::IdentityReport;
 pub use loaded::LoadedBlock;
 pub use off::report_off;
 pub use store::Stored;
-pub use weft_attach::Source as LoadSource;
+pub use weft_attach::{Identity, Serving, Source as LoadSource, UnidentifiedReason};

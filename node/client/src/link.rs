@@ -25,6 +25,7 @@ use weft_attach::{
 use crate::client::AttachConfig;
 use crate::device::DeviceTier;
 use crate::error::AttachError;
+use crate::identity::IdentityReport;
 use crate::outbox::Outbox;
 use crate::pending_call::PendingCall;
 use crate::revision::Revision;
@@ -51,6 +52,8 @@ pub(crate) struct ClientState {
     pub(crate) prefill: AtomicU32,
     /// The revision of the engine's weights, which is reported to each new daemon.
     pub(crate) revision: Mutex<Revision>,
+    /// The engine's identity, which is reported to each new daemon.
+    pub(crate) identity: Arc<IdentityReport>,
     /// The memory that is shared with the daemon. A later daemon can take it over.
     pub(crate) memory: Mutex<Option<Arc<OwnedFd>>>,
 }
@@ -98,6 +101,7 @@ impl Link {
         *state.memory.lock() = Some(Arc::new(memory));
         state.device.lock().reset();
         state.revision.lock().reset();
+        state.identity.reset();
         state.changed.notify_one();
         Ok(Self::begin(state, halves, welcome, region))
     }
@@ -281,6 +285,10 @@ impl Link {
             }
             return Ok(());
         }
+        if let ToEngine::Identified(answer) = message {
+            self.state.identity.answer(answer);
+            return Ok(());
+        }
         let waiting = self.calls.lock().waiting.remove(&frame.call).ok_or_else(unexpected)?;
         if let Err(answer) = waiting.send(message) {
             self.undo(&answer);
@@ -297,6 +305,7 @@ impl Link {
                 drained = self.outbox.drain() => drained,
                 () = self.returned_some.notified() => Ok(()),
                 () = self.state.changed.notified() => Ok(()),
+                () = self.state.identity.changed.notified() => Ok(()),
             };
             if let Err(error) = drained {
                 tracing::debug!(%error, "cannot write to the node daemon");
@@ -316,7 +325,8 @@ impl Link {
             let slots = slots.iter().map(|slot| CommitSlot { slot: *slot, checksum: None }).collect();
             ToNode::Commit(Commit { slots })
         };
-        let mut messages: Vec<_> = pins.chunks(BLOCKS_PER_MESSAGE_MAX).map(release).collect();
+        let mut messages = self.state.identity.take(self.version);
+        messages.extend(pins.chunks(BLOCKS_PER_MESSAGE_MAX).map(release));
         messages.extend(reservations.chunks(BLOCKS_PER_MESSAGE_MAX).map(give_up));
         messages.extend(self.state.revision.lock().take(self.version).map(ToNode::Revise));
         messages.extend(self.state.device.lock().take().into_iter().map(ToNode::DeviceChanged));

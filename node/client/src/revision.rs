@@ -4,7 +4,7 @@
 use weft_attach::Revise;
 
 /// Oldest version of the socket's protocol that has [`Revise`].
-const SINCE: u16 = 2;
+pub(crate) const SINCE: u16 = 2;
 
 /// The revision, and whether it still has to be reported.
 #[derive(Debug, Default)]

@@ -45,7 +45,7 @@ impl Unattached {
         let device = Arc::<Mutex<DeviceHeld>>::default();
         let key = watch::channel(contract.model_key.clone()).1;
         let following =
-            shared.events.follow(&self.endpoint, key.clone(), &device, Some(reporter.clone()), &shared.stop);
+            shared.events.follow(&self.endpoint, key.clone(), None, &device, Some(reporter.clone()), &shared.stop);
         let connection = shared.events.progress(&self.endpoint).map(|progress| progress.connection());
         let (Some(_following), Some(mut connection)) = (following, connection) else { return };
         while connection.wait_for(|connected| *connected).await.is_ok() {

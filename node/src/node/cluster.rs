@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use weft_metadata_client::{Follower, FollowerMetrics, MetadataClient};
 use weft_transport::{Carrier, Fabric, Lanes};
-use weft_types::Incarnation;
+use weft_types::{Incarnation, NodeId};
 
 use super::Basis;
 use super::fabrics::{self, Fabrics};
@@ -17,6 +17,7 @@ use crate::directory::{Directory, MetadataDirectory};
 use crate::drain::Drainer;
 use crate::fetch::Fetcher;
 use crate::handover::{Giver, Prefetcher, Taker};
+use crate::heirs::{HeirPeers, Heirs};
 use crate::known_contracts::KnownContracts;
 use crate::report::{Reporter, ReporterHandle, Terms};
 use crate::tiers::Tiers;
@@ -33,6 +34,7 @@ pub(super) struct Clustered {
     /// Follows tenants, leases and revoked certificates.
     pub(super) accounts: Follower,
     directory: Arc<dyn Directory>,
+    metadata: MetadataClient,
     control: Fabric,
     bulk: Arc<Lanes>,
 }
@@ -69,7 +71,8 @@ impl Clustered {
             reporter,
             drainer: Arc::new(drainer),
             accounts,
-            directory: Arc::new(MetadataDirectory::new(metadata, name.clone())),
+            directory: Arc::new(MetadataDirectory::new(metadata.clone(), name.clone())),
+            metadata,
             control: fabric.control.clone(),
             bulk: Arc::clone(&fabric.bulk),
         }
@@ -80,6 +83,11 @@ impl Clustered {
         (Arc::<Lanes>::clone(&self.bulk), Arc::clone(&self.directory))
     }
 
+    /// The nodes with which the node `me` agrees on heirs.
+    pub(super) fn heir_peers(&self, me: NodeId) -> HeirPeers {
+        HeirPeers { me, metadata: self.metadata.clone(), control: self.control.clone() }
+    }
+
     /// Serves peers, routers and operators.
     pub(super) fn serve(
         &self,
@@ -87,7 +95,7 @@ impl Clustered {
         tiers: &Tiers,
         fetcher: &Arc<Fetcher>,
         engines: &Arc<AttachedEngines>,
-        contracts: &Arc<KnownContracts>,
+        (contracts, heirs): (&Arc<KnownContracts>, &Arc<Heirs>),
         draining: &CancellationToken,
     ) {
         let Basis { metrics, tasks, .. } = *basis;
@@ -102,6 +110,7 @@ impl Clustered {
             fetcher: Arc::clone(fetcher),
             engines: Arc::clone(engines),
             contracts: Arc::clone(contracts),
+            heirs: Arc::clone(heirs),
             metrics: metrics.clone(),
             leases: self.accounts.clone(),
             taker,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use weft_metadata_client::Follower;
-use weft_transport::{Fabric, Routes};
+use weft_transport::{Fabric, Refusal, RefusalCode, Routes};
 use weft_types::{Keep, KeepRequest, Prefetch, Role};
 
 use crate::attached_engines::AttachedEngines;
@@ -13,10 +13,12 @@ use crate::clear;
 use crate::drain::{Drain, Drainer};
 use crate::fetch::Fetcher;
 use crate::handover::{Offer, Prefetcher, Taker};
+use crate::heirs::{AskHeir, Heirs};
+use crate::identities::AskIdentities;
 use crate::inspect;
 use crate::inventory;
 use crate::keep;
-use crate::known_contracts::{AskContracts, ContractsResponse, KnownContracts};
+use crate::known_contracts::{AskContracts, AskRevisions, ContractsResponse, KnownContracts};
 use crate::metrics::Metrics;
 use crate::object::AskBucket;
 use crate::tiers::Tiers;
@@ -27,6 +29,7 @@ pub(super) struct Answering {
     pub(super) fetcher: Arc<Fetcher>,
     pub(super) engines: Arc<AttachedEngines>,
     pub(super) contracts: Arc<KnownContracts>,
+    pub(super) heirs: Arc<Heirs>,
     pub(super) metrics: Metrics,
     pub(super) leases: Follower,
     pub(super) taker: Arc<Taker>,
@@ -37,7 +40,7 @@ pub(super) struct Answering {
 impl Answering {
     /// Starts to serve them.
     pub(super) fn serve(self, control: &Fabric) {
-        let Self { tiers, fetcher, engines, contracts, metrics, leases, taker, prefetcher, drainer } = self;
+        let Self { tiers, fetcher, engines, contracts, heirs, metrics, leases, taker, prefetcher, drainer } = self;
         let arenas = Arc::clone(&tiers.arenas);
         let accounts = leases.clone();
         let keep =
@@ -51,6 +54,14 @@ impl Answering {
         let compressed = tiers.clone();
         let compression = move |_, ()| std::future::ready(Ok(inventory::compressed(&compressed)));
         let inspect = move |_, _| std::future::ready(Ok(inspect::inspect(&inspected, Some(&fetcher))));
+        let identified = Arc::clone(&engines);
+        let identities = move |_, ()| std::future::ready(Ok(identified.identities()));
+        let revised = Arc::clone(&contracts);
+        let revisions = move |_, ()| std::future::ready(Ok(revised.revisions()));
+        let heir = move |_, request| {
+            let heirs = Arc::clone(&heirs);
+            async move { heirs.answer(&request).await.map_err(|error| Refusal::new(RefusalCode::Failed, error)) }
+        };
         let inventory = move |_, _| std::future::ready(Ok(inventory::inventory(&tiers, &engines, &metrics)));
         let known = move |_, _| std::future::ready(Ok(ContractsResponse { contracts: contracts.all() }));
         let clock = |_, ()| std::future::ready(Ok(inventory::Clock { now: SystemTime::now() }));
@@ -72,6 +83,9 @@ impl Answering {
                 .rpc::<inventory::AskClock, _, _>(&[Role::Admin], clock)
                 .rpc::<inventory::AskCompression, _, _>(&[Role::Admin], compression)
                 .rpc::<AskContracts, _, _>(&[Role::Admin], known)
+                .rpc::<AskRevisions, _, _>(&[Role::Admin], revisions)
+                .rpc::<AskIdentities, _, _>(&[Role::Admin], identities)
+                .rpc::<AskHeir, _, _>(&[Role::Node], heir)
                 .rpc::<AskBucket, _, _>(&[Role::Admin], bucket)
                 .rpc::<inspect::Inspect, _, _>(&[Role::Admin], inspect)
                 .rpc::<Offer, _, _>(&[Role::Node, Role::Admin], offer)

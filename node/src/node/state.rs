@@ -34,6 +34,8 @@ fn state(shared: &Shared) -> Value {
         ("memory_bytes", json!(tiers.arenas.budget().total().bytes())),
         ("disk_index_bytes", json!(tiers.disk.as_ref().map(|disk| disk.held().index_bytes))),
         ("engines", shared.engines.state()),
+        ("differences", json!(shared.engines.identities().differences())),
+        ("mismatches", json!(shared.engines.mismatches())),
         ("quarantined", json!(shared.quarantine.len())),
     ] {
         state[name] = value;

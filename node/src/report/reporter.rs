@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_index::Report;
 use weft_metadata_client::{MetadataClient, MetadataError};
-use weft_types::{EndpointId, EndpointSpec, HolderKey, ModelKey, NodeSpec, Tier};
+use weft_types::{Contract, EndpointId, EndpointSpec, HolderKey, ModelKey, NodeSpec, Tier};
 
 use super::comparison::{Compared, compare};
 use super::device::DeviceHeld;
@@ -58,6 +58,19 @@ pub(crate) struct Attached {
     pub(crate) verdict: watch::Sender<Option<Verdict>>,
 }
 
+impl Attached {
+    /// Whether the engine's connector has turned itself off.
+    fn is_off(&self) -> bool {
+        self.spec.contracts.iter().any(Contract::is_off)
+    }
+
+    /// Whether this says that the engine of `client` has turned its connector off since it attached.
+    fn supersedes(&self, client: &Self) -> bool {
+        let is_same_engine = self.spec.url == client.spec.url && self.spec.incarnation >= client.spec.incarnation;
+        is_same_engine && self.is_off() && !client.is_off()
+    }
+}
+
 #[derive(Debug)]
 enum Command {
     Attach(Attached),
@@ -93,6 +106,8 @@ pub(crate) struct Reporter {
     arenas: Arc<Arenas>,
     /// Endpoints whose engine is gone, and which have to be removed from metadata.
     gone: Vec<EndpointSpec>,
+    /// Clients that are still attached, although their engine is listed as running without weft.
+    superseded: BTreeMap<EndpointId, Attached>,
     return_period: ReturnPeriod,
     /// Metadata did not answer the last time. Used to log only the beginning and the end of an outage.
     failing: bool,
@@ -187,6 +202,7 @@ impl Reporter {
                 endpoints: BTreeMap::new(),
             },
             gone: Vec::new(),
+            superseded: BTreeMap::new(),
             return_period: ReturnPeriod::new(terms.anti_entropy, Instant::now()),
             failing: false,
         };
@@ -280,10 +296,19 @@ impl Reporter {
 
     fn attach(&mut self, attached: Attached) {
         let id = attached.spec.id.clone();
+        if self.holders.endpoints.get(&id).is_some_and(|known| attached.supersedes(&known.attached))
+            && let Some(client) = self.holders.endpoints.remove(&id)
+        {
+            self.set_aside(client.attached);
+        }
         if let Some(known) = self.holders.endpoints.get(&id) {
+            if known.attached.supersedes(&attached) {
+                return self.set_aside(attached);
+            }
             // A restarted engine replaces its previous incarnation, but two engines with the same name must not keep
-            // replacing each other.
-            if known.attached.spec.incarnation >= attached.spec.incarnation {
+            // replacing each other. One that runs without weft never replaces one that uses it.
+            let precedence = |engine: &Attached| (!engine.is_off(), engine.spec.incarnation);
+            if precedence(&known.attached) >= precedence(&attached) {
                 let reason = format!(
                     "another engine is attached as endpoint {id}, at incarnation {}: give each engine its own name, \
                      and a higher incarnation after a restart",
@@ -292,6 +317,7 @@ impl Reporter {
                 return refuse(&attached, reason);
             }
             refuse(&known.attached, format!("a later incarnation of endpoint {id} attached"));
+            self.gone.push(known.attached.spec.clone());
         }
         // A higher incarnation replaces the previous one in metadata. If the previous one has a higher incarnation,
         // such as after the clock was set back, it has to be removed first.
@@ -299,7 +325,13 @@ impl Reporter {
         self.holders.endpoints.insert(id, Endpoint::new(attached));
     }
 
+    fn set_aside(&mut self, client: Attached) {
+        accept(&client);
+        self.superseded.insert(client.spec.id.clone(), client);
+    }
+
     fn detach(&mut self, endpoint: &EndpointId, session: u64, returns: bool) {
+        self.superseded.retain(|_, client| client.session != session);
         let endpoints = &mut self.holders.endpoints;
         if endpoints.get(endpoint).is_some_and(|known| known.attached.session == session)
             && let Some(known) = endpoints.remove(endpoint)
@@ -307,6 +339,9 @@ impl Reporter {
             match returns {
                 true => self.return_period.begin(Instant::now()),
                 false => self.gone.push(known.attached.spec),
+            }
+            if let Some(client) = self.superseded.remove(endpoint) {
+                self.attach(client);
             }
         }
     }

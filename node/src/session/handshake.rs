@@ -14,6 +14,7 @@ use weft_attach::{
 };
 use weft_types::{Contract, EndpointId, EndpointSpec, PartId};
 
+use super::identity::SessionIdentity;
 use super::refusals::Refusal;
 use super::requests::Engine;
 use super::{Attachment, Counted, HELLO_WAIT, SessionError, Shared};
@@ -110,14 +111,14 @@ async fn admit(
     if timeout_at(made_by, shared.tiers.arenas.ready(&arena)).await.is_err() {
         return Err(refused("the memory of the arena is not ready: see the node's log".to_owned(), true));
     }
+    let identity = SessionIdentity::new(id.0, newcomer.endpoint.clone(), &newcomer.contract, newcomer.listed.is_none());
     let attachment = match &newcomer.listed {
-        Some(spec) => let_in(shared, spec, id, peer, arena, part).await?,
+        Some(spec) => let_in(shared, spec, id, peer, arena, part, identity).await?,
         None => Attachment {
             id,
             endpoint: newcomer.endpoint.clone(),
             peer,
-            // Only the first process reports the weights.
-            engine: Engine::new(arena, part, Arc::default(), watch::Sender::default(), true),
+            engine: Engine::new(arena, part, Arc::default(), identity),
             verdict: watch::channel(None).1,
             _counted: None,
             _following: None,
@@ -174,10 +175,11 @@ async fn let_in(
     peer: PeerProcess,
     arena: ArenaLease,
     part: PartId,
+    identity: SessionIdentity,
 ) -> Result<Attachment, SessionError> {
     let device = Arc::new(Mutex::new(DeviceHeld::default()));
     let (verdict, mut verdicts) = watch::channel(None);
-    let key = watch::Sender::new(arena.contract().model_key.clone());
+    let key = &identity.key;
     if let Some(reporter) = &shared.reporter {
         let device = Arc::clone(&device);
         let key = key.subscribe();
@@ -190,11 +192,18 @@ async fn let_in(
             Err(_) => tracing::warn!(endpoint = %spec.id, "accepted an engine that metadata has not listed yet"),
         }
     }
-    shared.engines.insert(&spec.id, id.0, arena.contract(), &device);
     for contract in &spec.contracts {
+        shared.engines.insert(&spec.id, id.0, contract, &device);
         shared.contracts.add(contract);
     }
-    let following = shared.events.follow(&spec.id, key.subscribe(), &device, shared.reporter.clone(), &shared.stop);
+    let following = shared.events.follow(
+        &spec.id,
+        key.subscribe(),
+        Some(identity.introduced.clone()),
+        &device,
+        shared.reporter.clone(),
+        &shared.stop,
+    );
     // If the engine's events are followed, they are used instead of what the engine reports itself: they are more
     // current.
     let device = if following.is_some() { Arc::default() } else { device };
@@ -202,7 +211,7 @@ async fn let_in(
         id,
         endpoint: spec.id.clone(),
         peer,
-        engine: Engine::new(arena, part, device, key, false),
+        engine: Engine::new(arena, part, device, identity),
         verdict: verdicts,
         _counted: Some(Counted::among(&shared.metrics.attached_engines)),
         _following: following,

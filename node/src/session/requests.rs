@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::AsyncRead;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use weft_attach::{
@@ -16,6 +16,7 @@ use weft_attach::{
 use weft_store::{Arena, Ledger, PinnedBlock, Reservation};
 use weft_types::{ModelKey, PartId};
 
+use super::identity::SessionIdentity;
 use super::{SessionError, Shared};
 use crate::arenas::ArenaLease;
 use crate::clear;
@@ -41,15 +42,11 @@ pub(super) struct Engine {
     /// pins itself.
     ledger: Arc<Mutex<Option<Ledger>>>,
     device: Arc<Mutex<DeviceHeld>>,
-    /// Whether this is a further rank of an engine. It requests the same blocks as the first one, so its loads are not
-    /// counted.
-    is_further_rank: bool,
     waiting_loads: Arc<Semaphore>,
     late_answers: Arc<Semaphore>,
     /// Prompt tokens that it computes a second, as it reported; 0 if it did not.
     prefill: AtomicU32,
-    /// The model key of what it stores now. Its revision changes with the engine's weights.
-    key: watch::Sender<ModelKey>,
+    pub(super) identity: SessionIdentity,
 }
 
 impl Engine {
@@ -58,18 +55,16 @@ impl Engine {
         arena: ArenaLease,
         part: PartId,
         device: Arc<Mutex<DeviceHeld>>,
-        key: watch::Sender<ModelKey>,
-        is_further_rank: bool,
+        identity: SessionIdentity,
     ) -> Self {
         Self {
             arena,
             ledger: Arc::new(Mutex::new(Some(Ledger::new(part)))),
             device,
-            is_further_rank,
             waiting_loads: Arc::new(Semaphore::new(WAITING_LOADS_MAX)),
             late_answers: Arc::new(Semaphore::new(LATE_ANSWERS_MAX)),
             prefill: AtomicU32::new(0),
-            key,
+            identity,
         }
     }
 
@@ -92,11 +87,15 @@ impl Engine {
     ) -> Result<(), SessionError> {
         // Creates the series of its model, at zero.
         count(&shared.metrics, &self.arena, &[], 0);
+        let mut before_first = Some(self.identity.introduced.clone().drop_guard());
         loop {
             let frame = frames.read().await?;
             let unexpected = || FrameError::Unexpected { kind: frame.kind };
             let request =
                 ToNode::decode(frame.kind, &frame.message).map_err(FrameError::from)?.ok_or_else(unexpected)?;
+            if matches!(request, ToNode::Reserve(_) | ToNode::Load(_)) {
+                self.identity.note_use(shared);
+            }
             let answer = match request {
                 ToNode::Reserve(reserve) => Some(self.reserve(shared, &reserve)),
                 ToNode::Commit(commit) => self.commit(shared, &commit, frame.call, answers).await?,
@@ -125,7 +124,19 @@ impl Engine {
                     None
                 }
                 ToNode::Revise(Revise { revision }) => {
-                    self.revise(shared, revision);
+                    self.identity.revise(shared, &revision);
+                    None
+                }
+                ToNode::Identify(request) => {
+                    self.identity.identify(shared, request)?;
+                    None
+                }
+                ToNode::Mismatch(mismatch) => {
+                    self.identity.note_mismatch(shared, &mismatch);
+                    None
+                }
+                ToNode::Counts(counts) => {
+                    shared.metrics.identity.add(&counts);
                     None
                 }
                 ToNode::Detach(_) => {
@@ -134,6 +145,7 @@ impl Engine {
                 }
                 _ => return Err(unexpected().into()),
             };
+            drop(before_first.take());
             if let Some(answer) = answer.filter(|_| frame.call != 0) {
                 send(answers, answer, frame.call).await;
             }
@@ -155,21 +167,6 @@ impl Engine {
         let refused = blocks.iter().filter(|block| **block == ReservedBlock::Full).count();
         shared.metrics.refused_blocks.inc_by(refused as u64);
         ToEngine::Reserved(Reserved { blocks })
-    }
-
-    /// Has the engine's blocks listed under another revision of its weights.
-    fn revise(&self, shared: &Shared, revision: String) {
-        let is_new = self.key.send_if_modified(|key| {
-            let before = std::mem::replace(&mut key.revision, revision);
-            before != key.revision
-        });
-        if !is_new {
-            return;
-        }
-        shared.contracts.revise(&self.key.borrow());
-        if let Some(reporter) = &shared.reporter {
-            reporter.changed();
-        }
     }
 
     /// Removes a block that is about to be stored again, unless its content stays the same.
@@ -216,7 +213,8 @@ impl Engine {
     fn load(&self, shared: &Arc<Shared>, load: Load, call: u32, answers: &mpsc::Sender<Frame>) -> Option<ToEngine> {
         let begun = Instant::now();
         let deadline = begun + Duration::from_micros(load.deadline_us).min(Duration::from_secs(3600));
-        let counted = (!self.is_further_rank).then_some(load.blocks.len());
+        // A further rank requests the same blocks as the first one.
+        let counted = (!self.identity.is_further_rank).then_some(load.blocks.len());
         let mut run: Vec<_> =
             self.arena.pin_leading(&load.blocks).into_iter().map(|block| (block, Source::Host)).collect();
         let fetcher = shared.fetcher.as_ref().filter(|_| run.len() < load.blocks.len());

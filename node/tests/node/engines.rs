@@ -62,7 +62,7 @@ async fn an_engine_without_weft_is_shown_as_long_as_it_lives() {
         let shown = async || (metric(&telemetry, "weft_node_off_engines", "") == count).then_some(());
         world::eventually(shown).await;
     };
-    let report = tokio::spawn(report_off(host.socket(), "e1".parse().unwrap(), "unknown version".to_owned()));
+    let report = tokio::spawn(report_off(host.socket(), "e1".parse().unwrap(), "unknown version".to_owned(), None));
     off(1.0).await;
     report.abort();
     off(0.0).await;

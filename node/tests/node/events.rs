@@ -172,6 +172,21 @@ async fn an_engine_is_listed_with_the_revision_that_its_weights_have_now() {
 }
 
 #[tokio::test]
+async fn a_restarted_node_hashes_replayed_events_with_the_engines_identity() {
+    let fleet = Fleet::new();
+    let mut publisher = Engine::start("tcp://127.0.0.1:0").await;
+    let node = fleet.node(0).await;
+    let _engine = fleet.host(0).identified("e0", None, world::identity("a")).await;
+    publisher.publish(stored(2)).await;
+    node.drain(DEADLINE).await;
+    let mut config = fleet.config(0);
+    config.engines = vec![publisher.config(None)];
+    let _node = Node::bind(config, &Telemetry::for_tests()).await.unwrap();
+    let key = ModelKey { revision: "a".to_owned(), ..contract("model").model_key };
+    fleet.believes(&device("e0"), &blocks_under(&key, 2), |_| true).await;
+}
+
+#[tokio::test]
 async fn an_engine_without_a_connector_is_listed_while_it_publishes() {
     let fleet = Fleet::new();
     let mut publisher = Engine::start("tcp://127.0.0.1:0").await;

@@ -9,6 +9,8 @@ mod engines;
 mod events;
 mod fleet;
 mod handover;
+mod heirs;
+mod identities;
 mod kills;
 mod metadata;
 mod owners;

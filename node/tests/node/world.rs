@@ -3,13 +3,14 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
 use tokio::net::{UnixListener, UnixStream};
 use weft_attach::{recv_with_descriptors, send_with_descriptors};
 use weft_node::{Config, Node};
-use weft_node_client::{AttachConfig, NodeClient, Stored};
+use weft_node_client::{AttachConfig, Identity, IdentityReport, NodeClient, Stored};
 use weft_service::telemetry::Telemetry;
 use weft_service::testing::in_time;
 use weft_types::{BlockHash, ByteSize, Contract, Incarnation, ModelKey};
@@ -69,6 +70,19 @@ impl Host {
         NodeClient::attach(attach_config(&self.socket(), name)).await.unwrap()
     }
 
+    /// An engine, or a further rank of it, with an identity.
+    pub(crate) async fn identified(
+        &self,
+        name: &str,
+        rank: Option<u16>,
+        identity: Identity,
+    ) -> (NodeClient, Arc<IdentityReport>) {
+        let report = Arc::<IdentityReport>::default();
+        report.identify(identity);
+        let client = NodeClient::attach_as(attach_config(&self.socket(), name), rank, Arc::clone(&report)).await;
+        (client.unwrap(), report)
+    }
+
     /// Runs an ignored test of this binary as a process of its own.
     pub(crate) fn process(&self, test: &str) -> Process {
         let mut command = Command::new(std::env::current_exe().unwrap());
@@ -124,6 +138,10 @@ pub(crate) fn attach_config(socket: &Path, name: &str) -> AttachConfig {
         contract: contract("model"),
         deadline: DEADLINE,
     }
+}
+
+pub(crate) fn identity(digest: &str) -> Identity {
+    Identity { digest: digest.to_owned(), settings: [("weights".into(), digest.into())].into(), may_inherit: true }
 }
 
 pub(crate) fn contract(model: &str) -> Contract {

@@ -8,7 +8,7 @@ use weft_transport_proto::{Frame, RefusalCode, VersionRange};
 use weft_types::rpc::{Message, Method};
 use weft_types::{Checksum, codec};
 
-use crate::log::{endpoint, key, node, report};
+use crate::log::{contract, endpoint, key, node, report};
 use crate::{Seed, pieces};
 
 pub(crate) fn seeds() -> Vec<Seed> {
@@ -21,6 +21,15 @@ pub(crate) fn seeds() -> Vec<Seed> {
         message::<method::Status>("status", &StatusRequest),
         message::<method::TransferLeader>("hand-over", &TransferLeaderRequest { to: None }),
     ]);
+    // Methods of nodes, as tuples with the encoding of their messages: this crate does not depend on the daemon.
+    let engine = (endpoint().id, contract(), "digest", vec![("weights", "1")]);
+    for (name, bytes) in [
+        ("heir", codec::encode(&(72_u8, contract().id(), Some("digest")))),
+        ("identities", codec::encode(&(73_u8, vec![engine], vec![(endpoint().id, "differs")]))),
+        ("revisions", codec::encode(&(74_u8, vec![(contract(), vec!["digest"])]))),
+    ] {
+        seeds.push(Seed { target: "rpc", name, bytes });
+    }
     // Heads as members encode them: the receiver, the group, the vote; then the previous log entry, and how many
     // entries follow.
     let head = codec::encode(&(77_u64, 78_u64, (2_u64, 1_u64, true), None::<u64>, None::<u64>, 0_u32));

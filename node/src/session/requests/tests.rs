@@ -12,6 +12,7 @@ use weft_types::{BlockHash, Checksum, Incarnation, Owner};
 use super::*;
 use crate::events::Events;
 use crate::fixtures::{arenas, contract};
+use crate::heirs::Heirs;
 use crate::known_contracts::KnownContracts;
 use crate::metrics::{Metrics, Operations};
 use crate::quarantine::Quarantine;
@@ -23,17 +24,21 @@ use crate::tiers::Tiers;
 fn node() -> Arc<Shared> {
     let tasks = Tasks::default();
     let metrics = Metrics::register(&Registry::new());
+    let tiers = Tiers { arenas: arenas(2), disk: None, objects: None };
+    let state_dir = std::path::Path::new("/nowhere");
+    let contracts = KnownContracts::open(state_dir);
     Arc::new(Shared {
+        heirs: Heirs::open(state_dir, Arc::clone(&contracts), tiers.clone(), None),
         node: "node".parse().unwrap(),
         incarnation: Incarnation::new(1),
         returned_by: Instant::now(),
         policy: SocketPolicy::default(),
-        tiers: Tiers { arenas: arenas(2), disk: None, objects: None },
+        tiers,
         quarantine: Quarantine::new(metrics.quarantined_slots.clone(), tasks.clone()),
         fetcher: None,
         reporter: None,
         engines: Arc::default(),
-        contracts: KnownContracts::open(std::path::Path::new("/nowhere")),
+        contracts,
         refusals: Refusals::default(),
         events: Events::new(&[]).unwrap(),
         metrics,
@@ -44,7 +49,8 @@ fn node() -> Arc<Shared> {
 
 fn engine(shared: &Shared) -> Engine {
     let arena = shared.tiers.arenas.attach(&contract(4096), &[]).unwrap();
-    Engine::new(arena, PartId(0), Arc::default(), watch::Sender::default(), false)
+    let identity = SessionIdentity::new(1, "e".parse().unwrap(), arena.contract(), false);
+    Engine::new(arena, PartId(0), Arc::default(), identity)
 }
 
 fn encode(requests: impl IntoIterator<Item = ToNode>) -> Vec<u8> {

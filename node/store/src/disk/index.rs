@@ -167,6 +167,11 @@ impl Index {
         }
     }
 
+    /// Whether a block of this contract was indexed since the start.
+    pub(super) fn knows_contract(&self, contract: Checksum) -> bool {
+        self.contracts.0.contains(&contract)
+    }
+
     /// Looks a block up.
     pub(super) fn find(&self, block: &BlockHash) -> Option<FoundOnDisk> {
         let place = *self.places.find(block.name(), |place| self.entry(*place).block == *block)?;

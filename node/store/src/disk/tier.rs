@@ -485,6 +485,12 @@ impl DiskTier {
         changes
     }
 
+    /// Whether the tier has had a block of this contract since it was opened.
+    #[must_use]
+    pub fn knows_contract(&self, contract: Checksum) -> bool {
+        self.index.lock().knows_contract(contract)
+    }
+
     /// Totals of the tier.
     #[must_use]
     pub fn held(&self) -> DiskHeld {
