@@ -4,9 +4,12 @@
 #![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::process::Command;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use weft_cluster_tests::{Cluster, await_that, get, output, post, post_as, weft};
+use weft_node_client::{AttachConfig, Identity, IdentityReport, NodeClient};
+use weft_types::{BlockHasher, ModelKey};
 
 /// Most blocks of the prompt that a node's host memory has.
 fn held_by_nodes(found: &Value) -> u64 {
@@ -239,4 +242,75 @@ fn a_model_is_known_after_its_engines_have_stopped() {
     assert_eq!((over_nodes(&cleared, "removed"), over_nodes(&cleared, "held")), (blocks, 0), "{cleared}");
     let error = cluster.operator(&["clear", "--model", "sim-9b", "--yes"]).unwrap_err().to_string();
     assert!(error.contains("exit Some(77)") && error.contains("did you mean sim-8b?"), "{error}");
+}
+
+/// Attaches an engine whose name is also its digest and its setting `rope`, and has it store a prompt.
+async fn identified(cluster: &Cluster, node: u8, name: &str, tokens: &[u32]) -> (NodeClient, Arc<IdentityReport>) {
+    let report = Arc::<IdentityReport>::default();
+    report.identify(Identity {
+        digest: name.into(),
+        settings: [("rope".into(), name.into())].into(),
+        may_inherit: true,
+    });
+    let config =
+        AttachConfig { endpoint: name.parse().unwrap(), ..weft_cluster_tests::engine(cluster.socket(node), 4096) };
+    let blocks =
+        BlockHasher::new(&ModelKey { revision: name.into(), ..config.contract.model_key.clone() }).prefix(tokens);
+    let client = NodeClient::attach_as(config, None, Arc::clone(&report)).await.unwrap();
+    assert_eq!(report.inherits(), Some(false));
+    assert_eq!(client.store(&blocks, weft_cluster_tests::fill).await.stored, blocks.len());
+    (client, report)
+}
+
+#[test]
+fn commands_tell_the_identities_of_one_contract_apart() {
+    let cluster = Cluster::start(&["--host-memory", "64MiB", "--contract-memory", "16MiB"]).unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let tokens: Vec<u32> = (0..128).collect();
+    let file = cluster.state().join("tokens.json");
+    std::fs::write(&file, json!(tokens).to_string()).unwrap();
+    let of_prompt = |args: &[&str], model: &str| {
+        cluster.operator(&[args, &["--model", model, "--tokens", file.to_str().unwrap()]].concat())
+    };
+    let is_found = || {
+        let found = of_prompt(&["lookup"], "test")?;
+        let held = found["prefixes"].as_array().unwrap().iter().map(|prefix| prefix["holders"][0]["blocks"].as_u64());
+        Ok(held.eq([Some(2); 3]).then_some(()))
+    };
+    let engines =
+        [(1, "a"), (2, "b"), (2, "c")].map(|(node, name)| runtime.block_on(identified(&cluster, node, name, &tokens)));
+    await_that("the prompt is found once for each identity", is_found).unwrap();
+
+    engines[1].1.count_verification(64, Some("layer 3\ndiffers"));
+    let has_mismatch = |status: &Value| (status["mismatches"]["b"] == "layer 3 differs").then(|| status.clone());
+    let status = cluster.await_status("the mismatch is shown", has_mismatch).unwrap();
+    assert_eq!(
+        status["differences"][0],
+        json!({"model": "test", "engines": [["a"], ["b"]], "settings": {"rope": ["a", "b"]}})
+    );
+    for node in ["node-2", &format!("{}.22:7411", cluster.subnet())] {
+        let found = cluster.operator(&["node", "inspect", node]).unwrap();
+        assert_eq!(found["differences"][0]["settings"], json!({"rope": ["b", "c"]}));
+    }
+    let doctor = output(Command::new(weft()).args(["doctor", "--no-engines", "--state"]).arg(cluster.state())).unwrap();
+    let said = String::from_utf8(doctor.stdout).unwrap();
+    assert!(said.contains("test: a / b share no blocks because of rope (a / b)"), "{said}");
+    assert!(said.contains("BROKEN   verification     b has found wrong blocks: layer 3 differs"), "{said}");
+
+    cluster.operator(&["tenant", "add", "demo", "--unsalted"]).unwrap();
+    assert_eq!(of_prompt(&["pin", "--tenant", "demo", "--for", "1h"], "test").unwrap()["contracts"], 3);
+    cluster.operator(&["tenant", "group", "add", "docs"]).unwrap();
+    let publish = |model: &str| of_prompt(&["tenant", "group", "publish", "docs", "system"], model);
+    let choices = publish("test").unwrap_err().to_string();
+    publish(choices.split_whitespace().last().unwrap()).unwrap();
+    of_prompt(&["push", "--to", "node-1"], "test").unwrap();
+
+    for (client, _) in &engines {
+        runtime.block_on(client.detach());
+    }
+    let are_gone = |status: &Value| (!status["endpoints"].to_string().contains("test:u8")).then_some(());
+    cluster.await_status("the engines have left", are_gone).unwrap();
+    await_that("the prompt is found without engines", is_found).unwrap();
+    let cleared = of_prompt(&["clear", "--force", "--yes"], "test").unwrap();
+    assert_eq!(over_nodes(&cleared, "removed"), 6, "the push has copied no blocks of other identities");
 }

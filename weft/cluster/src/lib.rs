@@ -3,12 +3,14 @@
 #![expect(clippy::print_stdout, reason = "a command line answers on standard output")]
 
 mod audit;
+mod catalog;
 mod certs;
 mod clear;
 mod cluster;
 mod confirm;
 mod doctor;
 mod drain;
+mod identities;
 mod lookup;
 mod metadata;
 mod node;

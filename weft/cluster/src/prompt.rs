@@ -3,13 +3,10 @@
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::Context;
 use clap::ArgGroup;
-use futures_util::future::join_all;
 use serde_json::json;
-use weft_node::{AskContracts, ContractsRequest};
 use weft_router::{Hub, Repository};
 use weft_service::run::chain;
 use weft_tokens::ModelFiles;
@@ -18,14 +15,12 @@ use weft_types::{
     Salt, Salts, SharingGroup, TenantId,
 };
 
-use crate::cluster::{Cluster, ClusterArgs, target};
+use crate::catalog::Catalog;
+use crate::cluster::{Cluster, ClusterArgs};
 use crate::fault::{Fault, unknown};
 use crate::table::counted;
 use crate::tenant::{find, find_group, tenants};
 use crate::up;
-
-/// Longest wait for a node. Without its answer, only models that are served, or that other nodes know, are found.
-const NODE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Longest file. Routers accept no longer body (`limits.body`).
 const FILE_BYTES_MAX: u64 = 32 << 20;
@@ -94,7 +89,7 @@ pub(crate) struct Hashed {
 pub(crate) struct Prefix {
     /// The contract that its engines agreed on.
     pub(crate) contract: Contract,
-    /// The model key that their blocks are stored under: the contract's, unless their weights have changed since.
+    /// The model key that their blocks are stored under: the contract's, with the revision of their identity.
     pub(crate) key: ModelKey,
     /// Full blocks of the prompt, from token 0.
     pub(crate) blocks: Vec<BlockHash>,
@@ -105,8 +100,12 @@ pub(crate) struct Prefix {
 impl Hashed {
     /// The prompt under its only model key. Fails if there are several, or if the prompt fills no block.
     pub(crate) fn only(&self) -> Result<&Prefix, Fault> {
-        let [prefix] = &self.prefixes[..] else {
-            let contracts: Vec<_> = self.prefixes.iter().map(|prefix| prefix.contract.id().to_string()).collect();
+        let selected = match &self.prefixes[..] {
+            [prefix] => Some(prefix),
+            several => several.iter().find(|prefix| prefix.id() == self.model),
+        };
+        let Some(prefix) = selected else {
+            let contracts: Vec<_> = self.prefixes.iter().map(Prefix::id).collect();
             return Err(Fault::Usage(format!(
                 "{} is served under several contracts, which share no blocks: pass one of them with --model: {}",
                 self.model,
@@ -133,6 +132,11 @@ impl Hashed {
 }
 
 impl Prefix {
+    /// The id with which `--model` selects this model key among those of its contract.
+    fn id(&self) -> String {
+        Contract { model_key: self.key.clone(), ..Contract::default() }.id().to_string()
+    }
+
     /// Tokens in a block.
     pub(crate) fn block_size(&self) -> BlockSize {
         self.contract.model_key.block_tokens
@@ -172,31 +176,37 @@ impl PromptArgs {
         roster: &Roster,
         salted: Salted<'_>,
     ) -> anyhow::Result<Hashed> {
+        let mut catalog = Catalog::of(roster);
+        // Its engines may have stopped.
+        if let Err(Fault::Refused(_)) = served(&catalog, self.model.as_deref()) {
+            catalog = Catalog::with_stopped(cluster, roster).await;
+        }
+        self.hash_under(cluster, args, &catalog, salted).await
+    }
+
+    /// Reads the prompt, and hashes it under the keys that the catalog has for its model.
+    pub(crate) async fn hash_under(
+        &self,
+        cluster: &Cluster,
+        args: &ClusterArgs,
+        catalog: &Catalog,
+        salted: Salted<'_>,
+    ) -> anyhow::Result<Hashed> {
         // Check the prompt and the model before reading the salt, which the audit log records.
-        let stored;
-        let (model, contracts) = match served(roster, self.model.as_deref()) {
-            // Its engines may have stopped.
-            Err(Fault::Refused(_)) => {
-                stored = with_stopped(cluster, roster).await;
-                served(&stored, self.model.as_deref())?
-            }
-            served => served?,
-        };
+        let (model, contracts) = served(catalog, self.model.as_deref())?;
         let tokens = self.tokens(args, &model, &contracts).await?;
         let (salt, groups) = salts_of(cluster, salted).await?;
-        let mut keys = contracts.iter().map(|contract| &contract.model_key);
-        let with_public = keys.find_map(|key| Salts::with_public(&salt, &groups, key, &tokens));
+        let keys = catalog.keys(&contracts);
+        let with_public = keys.iter().find_map(|(_, key)| Salts::with_public(&salt, &groups, key, &tokens));
         let salt = with_public.unwrap_or(salt);
         let mut prefixes = Vec::new();
-        for contract in contracts {
-            for key in roster.keys_of(contract) {
-                prefixes.push(Prefix {
-                    blocks: BlockHasher::new(&key.with_salt(&salt)).prefix(&tokens),
-                    contract: contract.clone(),
-                    key: key.clone(),
-                    owner: Owner::of_salt(&salt),
-                });
-            }
+        for (contract, key) in keys {
+            prefixes.push(Prefix {
+                blocks: BlockHasher::new(&key.with_salt(&salt)).prefix(&tokens),
+                contract: contract.clone(),
+                key: key.clone(),
+                owner: Owner::of_salt(&salt),
+            });
         }
         Ok(Hashed { model, tokens: tokens.len(), prefixes })
     }
@@ -250,53 +260,38 @@ async fn folder(named: &Path) -> Result<PathBuf, Fault> {
     }
 }
 
-/// The roster, with the contracts of engines that have stopped, as nodes know them. Their blocks may still be there.
-pub(crate) async fn with_stopped(cluster: &Cluster, roster: &Roster) -> Roster {
-    let ask = async |node| {
-        let answer = cluster.fabric.call::<AskContracts>(&target(node), &ContractsRequest {}, NODE_WITHIN).await;
-        answer.map(|answer| answer.contracts).unwrap_or_default()
-    };
-    let mut roster = roster.clone();
-    for contract in join_all(roster.nodes.values().map(ask)).await.into_iter().flatten() {
-        if roster.contracts.iter().all(|known| known.model_key != contract.model_key) {
-            roster.contracts.push(contract);
-        }
-    }
-    roster
-}
-
 /// Returns the given model, or the only one that is served, and its contracts.
-pub(crate) fn served<'a>(roster: &'a Roster, model: Option<&str>) -> Result<(String, Vec<&'a Contract>), Fault> {
+pub(crate) fn served<'a>(catalog: &'a Catalog, model: Option<&str>) -> Result<(String, Vec<&'a Contract>), Fault> {
     if let Some(model) = model {
-        return Ok((model.to_owned(), contracts_of(roster, model)?));
+        return Ok((model.to_owned(), contracts_of(catalog, model)?));
     }
-    let mut models: Vec<&String> = roster.contracts.iter().map(|contract| &contract.model_key.model).collect();
+    let mut models: Vec<&String> = catalog.contracts.iter().map(|contract| &contract.model_key.model).collect();
     models.sort();
     models.dedup();
     match models[..] {
-        [only] => Ok((only.clone(), roster.contracts.iter().collect())),
+        [only] => Ok((only.clone(), catalog.contracts.iter().collect())),
         [] => Err(Fault::Refused("no model is known: no engine has used weft in this cluster yet".to_owned())),
         _ => Err(Fault::Usage(format!(
             "there are several models: pass one of them with --model: {}",
-            all_names(roster).join(", ")
+            all_names(catalog).join(", ")
         ))),
     }
 }
 
 /// The contracts under which a model is served, or the one contract whose id is given.
-pub(crate) fn contracts_of<'a>(roster: &'a Roster, model: &str) -> Result<Vec<&'a Contract>, Fault> {
+pub(crate) fn contracts_of<'a>(catalog: &'a Catalog, model: &str) -> Result<Vec<&'a Contract>, Fault> {
     let is_of_it =
         |contract: &&Contract| names_of(contract).any(|name| name == model) || contract.id().to_string() == model;
-    let of_it: Vec<&Contract> = roster.contracts.iter().filter(is_of_it).collect();
+    let of_it: Vec<&Contract> = catalog.contracts.iter().filter(is_of_it).collect();
     match of_it.is_empty() {
-        true => Err(unknown("model", model, all_names(roster), "weft status")),
+        true => Err(unknown("model", model, all_names(catalog), "weft status")),
         false => Ok(of_it),
     }
 }
 
 /// Names and aliases of all models.
-fn all_names(roster: &Roster) -> Vec<String> {
-    let mut names: Vec<String> = roster.contracts.iter().flat_map(names_of).cloned().collect();
+fn all_names(catalog: &Catalog) -> Vec<String> {
+    let mut names: Vec<String> = catalog.contracts.iter().flat_map(names_of).cloned().collect();
     names.sort();
     names.dedup();
     names
@@ -472,9 +467,10 @@ mod tests {
             Contract { model_key, ..Contract::default() }
         };
         let roster = Roster { contracts: vec![contract("bf16"), contract("fp8")], ..Roster::default() };
-        assert_eq!(contracts_of(&roster, "m").unwrap().len(), 2);
+        let catalog = Catalog::of(&roster);
+        assert_eq!(contracts_of(&catalog, "m").unwrap().len(), 2);
         let second = &roster.contracts[1];
-        assert_eq!(contracts_of(&roster, &second.id().to_string()).unwrap(), [second]);
+        assert_eq!(contracts_of(&catalog, &second.id().to_string()).unwrap(), [second]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::{Value, json};
 use weft_node::{NotTaken, Offer, OfferRequest};
-use weft_types::{BlockHash, ByteSize, NodeId, NodeSpec, TenantId};
+use weft_types::{BlockHash, ByteSize, EndpointSpec, NodeId, NodeSpec, Roster, TenantId};
 
 use crate::cluster::{Cluster, OperatorArgs, known_node, target};
 use crate::prompt::{Prefix, PromptArgs};
@@ -53,7 +53,11 @@ pub(crate) async fn run(args: &PushArgs) -> anyhow::Result<()> {
         .with(async |cluster| {
             let roster = cluster.roster().await?;
             let node = known_node(&roster, to)?;
-            let hashed = prompt.hash(cluster, &operator.cluster, &roster, tenant.as_ref().into()).await?;
+            let mut hashed = prompt.hash(cluster, &operator.cluster, &roster, tenant.as_ref().into()).await?;
+            // The node would also take blocks of other identities, which its engines cannot load.
+            if hashed.prefixes.iter().any(|prefix| is_loaded_at(&roster, to, prefix)) {
+                hashed.prefixes.retain(|prefix| is_loaded_at(&roster, to, prefix));
+            }
             let mut pushed = Vec::new();
             let mut budget = bytes.map_or(u64::MAX, ByteSize::bytes);
             for prefix in hashed.filled()? {
@@ -73,6 +77,12 @@ pub(crate) async fn run(args: &PushArgs) -> anyhow::Result<()> {
         bail!("node {to} has none of the blocks");
     }
     Ok(())
+}
+
+/// Whether an engine at the node hashes its blocks like this prefix.
+fn is_loaded_at(roster: &Roster, node: &NodeId, prefix: &Prefix) -> bool {
+    let engines = roster.endpoints.values().filter(|engine| engine.node.as_ref() == Some(node));
+    engines.flat_map(EndpointSpec::attached).any(|(_, key)| *key == prefix.key)
 }
 
 /// Has the node fetch one prefix. `budget` is the number of bytes that may still be fetched.

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use serde_json::{Value, json};
 use weft_metadata_proto::v1::StatusResponse;
 use weft_node::{AskCompression, CompressedTier, CompressedTiers, Inventory, InventoryRequest, InventoryResponse};
 use weft_types::{HolderGrant, HolderKey, NodeId, NodeSpec, Roster, Tier};
 
 use crate::cluster::{Cluster, OperatorArgs, target};
+use crate::identities::IdentitySummary;
 use crate::metadata::status::{StatusResults, ask, blocks, freshest, id_and_state, leader_of, members_as_json, reader};
 use crate::table::{Table, mib};
 
@@ -29,17 +30,21 @@ const DEADLINE: Duration = Duration::from_secs(2);
 
 /// Asks members and nodes, and prints their answers.
 pub(crate) async fn run(operator: &OperatorArgs) -> anyhow::Result<()> {
-    let (answers, roster, held, compressed) = operator
+    let (answers, roster, held, compressed, identities) = operator
         .with(async |cluster| {
             let answers = ask(cluster).await?;
             let roster = reader(cluster, &answers).roster(DEADLINE).await;
             let roster = roster.context("the members answer, but none returns the list of nodes")?;
-            let (held, compressed) = join(inventories(cluster, &roster), compression(cluster, &roster)).await;
-            anyhow::Ok((answers, roster, held, compressed))
+            let identities = IdentitySummary::ask(cluster, &roster, roster.nodes.values().take(NODES_ASKED_MAX));
+            let (held, compressed, identities) =
+                join3(inventories(cluster, &roster), compression(cluster, &roster), identities).await;
+            anyhow::Ok((answers, roster, held, compressed, identities))
         })
         .await?;
-    let json = as_json(&answers, &roster, &held, &compressed);
-    operator.print(&json, &as_text(&answers, &roster, &held, &compressed));
+    let mut json = as_json(&answers, &roster, &held, &compressed);
+    let mut text = as_text(&answers, &roster, &held, &compressed);
+    identities.append_to(&mut json, &mut text);
+    operator.print(&json, &text);
     Ok(())
 }
 

@@ -28,6 +28,7 @@ use self::directory::Directory;
 use self::report::Report;
 use self::rounds::Rounds;
 use self::tenants::Pair;
+use crate::catalog::Catalog;
 use crate::cluster::{Cluster, OperatorArgs};
 use crate::fault::Fault;
 use crate::prompt::served;
@@ -83,7 +84,8 @@ pub(crate) async fn run(args: &IsolationArgs) -> anyhow::Result<()> {
 
 async fn audit(args: &IsolationArgs, cluster: &Cluster) -> anyhow::Result<Report> {
     let roster = cluster.roster().await?;
-    let (model, contracts) = served(&roster, args.model.as_deref())?;
+    let catalog = Catalog::of(&roster);
+    let (model, contracts) = served(&catalog, args.model.as_deref())?;
     // Check the arguments first, before the audit spends minutes.
     let router = args.router()?;
     let admin = args.admin()?;
@@ -96,7 +98,8 @@ async fn audit(args: &IsolationArgs, cluster: &Cluster) -> anyhow::Result<Report
     let stopped = tokio::spawn(shutdown::signal());
     let pair = Pair::make(cluster).await?;
     let checked = async {
-        let directory = Directory { cluster, contracts: contracts.clone() };
+        let keys = catalog.keys(&contracts).into_iter().map(|(_, key)| key).collect();
+        let directory = Directory { cluster, keys };
         let rounds = Rounds::play(args, &router, &model, &pair, &directory).await?;
         let mut findings = rounds.findings(!args.without_timing);
         findings.push(rounds.candidates(admin).await);

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use clap::ArgGroup;
 use weft_types::{BlockHash, Contract, ContractId, NodeId, NodeSpec, Roster, TenantId};
 
+use crate::catalog::Catalog;
 use crate::cluster::{Cluster, ClusterArgs, known_node};
 use crate::fault::Fault;
-use crate::prompt::{InputArgs, PromptArgs, contracts_of, with_stopped};
+use crate::prompt::{InputArgs, PromptArgs, contracts_of};
 use crate::table::counted;
 
 /// Most blocks in one request: 2 MiB, half of the longest message.
@@ -74,11 +75,10 @@ impl ScopeArgs {
     ) -> anyhow::Result<Scope> {
         let nodes = self.nodes(roster)?;
         let stored = self.stored(cluster, roster).await;
-        let roster = &stored;
         let (contracts, blocks) = if self.input.is_given() {
             let prompt =
                 PromptArgs { input: self.input.clone(), model: self.model.clone(), tokenizer: self.tokenizer.clone() };
-            let hashed = prompt.hash(cluster, args, roster, self.tenant.as_ref().into()).await?;
+            let hashed = prompt.hash_under(cluster, args, &stored, self.tenant.as_ref().into()).await?;
             let filled = hashed.filled()?;
             let contracts = filled.iter().map(|prefix| prefix.contract.id()).collect();
             let blocks: Vec<BlockHash> = filled.iter().flat_map(|prefix| prefix.blocks.clone()).collect();
@@ -91,7 +91,9 @@ impl ScopeArgs {
             }
             (contracts, Some(blocks))
         } else if let Some(model) = &self.model {
-            let first = contracts_of(roster, model)?;
+            let keys = stored.keys(&contracts_of(&stored, model)?);
+            let mut first: Vec<_> = keys.into_iter().map(|(attached, _)| attached).collect();
+            first.dedup();
             let further: Vec<Contract> = first.iter().flat_map(|contract| contract.further_hosts()).collect();
             (first.into_iter().chain(&further).map(Contract::id).collect(), None)
         } else {
@@ -100,13 +102,13 @@ impl ScopeArgs {
         Ok(Scope { nodes, contracts, blocks, model: self.model.clone(), tenant: self.tenant.clone() })
     }
 
-    /// The roster with all contracts whose blocks are meant: those of a model also if their engines have stopped, and
+    /// The catalog with all contracts whose blocks are meant: those of a model also if their engines have stopped, and
     /// others serve it in another way. Without a model, a prompt is one of those that are served, as elsewhere.
-    async fn stored(&self, cluster: &Cluster, roster: &Roster) -> Roster {
+    async fn stored(&self, cluster: &Cluster, roster: &Roster) -> Catalog {
         if !self.input.is_given() && self.model.is_none() {
-            return roster.clone();
+            return Catalog::default();
         }
-        let mut stored = with_stopped(cluster, roster).await;
+        let mut stored = Catalog::with_stopped(cluster, roster).await;
         if self.model.is_none() && !roster.contracts.is_empty() {
             stored.contracts.retain(|contract| {
                 roster.contracts.iter().any(|served| served.model_key.model == contract.model_key.model)

@@ -19,6 +19,7 @@ use super::engines;
 use super::finding::{Finding, State};
 use super::versions;
 use crate::cluster::{Cluster, ClusterArgs, target};
+use crate::identities::IdentitySummary;
 use crate::metadata::status::{
     StatusResult, StatusResults, answering, ask, blocks, freshest, is_listed, leader_of, reader,
 };
@@ -82,7 +83,14 @@ async fn ask_all(cluster: &Cluster, engines: bool) -> Vec<Finding> {
         true => findings.extend(engines::check(&roster).await),
         false => findings.push(Finding::skipped("engines", "not checked: --no-engines")),
     }
-    findings.extend(of_contracts(&roster.endpoints.values().collect::<Vec<_>>()));
+    let identities = IdentitySummary::ask(cluster, &roster, nodes.into_iter()).await;
+    findings.extend(of_contracts(&roster.endpoints.values().collect::<Vec<_>>(), &identities));
+    findings.push(Finding::ok("verification", "no node reports an engine that has found wrong blocks").unless(
+        State::Broken,
+        &identities.mismatch_lines(),
+        "these engines have stopped loading and storing those blocks. Find the cause (docs/identity.md#verification), \
+         run `weft clear --model`, and restart them",
+    ));
     findings
 }
 
@@ -294,21 +302,25 @@ fn of_missing_nodes(roster: &Roster) -> Option<Finding> {
     (!seen.is_empty()).then(|| Finding::broken("engines' nodes", seen.join("; "), remedy))
 }
 
-/// Reports engines that serve the same model under different contracts, and the field that differs: they do not find
-/// each other's blocks.
-fn of_contracts(endpoints: &[&EndpointSpec]) -> Vec<Finding> {
+/// Reports engines that serve the same model under different contracts or identities, and what differs: they do not
+/// find each other's blocks.
+fn of_contracts(endpoints: &[&EndpointSpec], identities: &IdentitySummary) -> Vec<Finding> {
     let mut first: BTreeMap<&str, (&EndpointSpec, &Contract)> = BTreeMap::new();
-    let mut apart = Vec::new();
+    let mut apart = identities.difference_lines();
+    let explained: Vec<_> = identities.differences.iter().flat_map(|one| one.engines.iter().flatten()).collect();
     let mut tokens = Vec::new();
     let mut contracts = Vec::new();
     for endpoint in endpoints {
-        for (contract, key) in endpoint.attached() {
-            contracts.push((*endpoint, Contract { model_key: key.clone(), ..contract.clone() }));
+        for (contract, _) in endpoint.attached().into_iter().filter(|(contract, _)| !contract.is_off()) {
+            contracts.push((*endpoint, contract));
         }
     }
-    for (endpoint, contract) in &contracts {
+    for (endpoint, contract) in contracts {
         let (other, agreed) = *first.entry(&contract.model_key.model).or_insert((endpoint, contract));
         if let Err(conflict) = agreed.check(contract) {
+            if conflict.field == "model_key" && explained.contains(&&endpoint.id) {
+                continue;
+            }
             let of_tokens = matches!(conflict.field.as_str(), "tokenizer" | "chat_template");
             let list = if of_tokens { &mut tokens } else { &mut apart };
             list.push(format!("{} and {}: {conflict}", other.id, endpoint.id));
@@ -322,8 +334,8 @@ fn of_contracts(endpoints: &[&EndpointSpec]) -> Vec<Finding> {
         false => Finding::poor(
             "contracts",
             apart.join("; "),
-            "give all engines of a model the same weights, dtype, KV dtype, block size and backend, or set another \
-             model name or revision in their connectors",
+            "give all engines of a model the same weights and settings, or serve them under different names: \
+             docs/identity.md says which settings count",
         ),
     };
     let parity = match tokens.is_empty() {
@@ -447,7 +459,11 @@ mod tests {
         };
         let [first, other_parts, other_tokens] =
             [endpoint("e1", "a", 1), endpoint("e2", "a", 2), endpoint("e3", "b", 1)];
-        let mut changed = first.clone();
+        let of_contracts = |all: &[&EndpointSpec]| {
+            let endpoints = all.iter().map(|&one| (one.id.clone(), one.clone())).collect();
+            of_contracts(all, &IdentitySummary::of(&Roster { endpoints, ..Roster::default() }, []))
+        };
+        let mut changed = endpoint("e4", "a", 1);
         changed.revise("second");
         assert_eq!(of_contracts(&[&changed])[0].state, State::Good, "it has one revision, though it lists two");
         assert_eq!(of_contracts(&[&first, &changed])[0].state, State::Poor);
@@ -468,6 +484,6 @@ mod tests {
 
     #[test]
     fn without_engines_contracts_are_not_said_to_agree() {
-        assert!(of_contracts(&[]).iter().all(|finding| finding.state == State::Skipped));
+        assert!(of_contracts(&[], &IdentitySummary::default()).iter().all(|finding| finding.state == State::Skipped));
     }
 }

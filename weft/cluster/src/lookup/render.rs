@@ -65,8 +65,12 @@ fn prompt(found: &FoundHolders, prefix: &Prefix) -> String {
         0 => String::new(),
         over => format!(", {} left over", counted(over, "token")),
     };
+    let revision = match prefix.key == prefix.contract.model_key {
+        true => String::new(),
+        false => format!(", revision {}", prefix.key.revision),
+    };
     format!(
-        "{} (contract {}): {}, {} of {block_tokens}{over}\n",
+        "{} (contract {}{revision}): {}, {} of {block_tokens}{over}\n",
         found.hashed.model,
         prefix.contract.id(),
         counted(tokens, "token"),

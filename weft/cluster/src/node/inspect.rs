@@ -17,6 +17,7 @@ use weft_types::{NodeId, Tier};
 
 use crate::cluster::{OperatorArgs, known_node, target};
 use crate::http;
+use crate::identities::IdentitySummary;
 use crate::table::Table;
 
 /// Longest wait for the node.
@@ -54,7 +55,7 @@ fn which(text: &str) -> anyhow::Result<Which> {
 }
 
 pub(crate) async fn run(InspectArgs { node, operator }: &InspectArgs) -> anyhow::Result<()> {
-    let found = match node {
+    let (found, identities) = match node {
         Which::Named(node) => ask(operator, node).await.with_context(|| {
             format!(
                 "cannot find node {node} in a cluster (for a standalone node, pass the address of its admin port, such \
@@ -63,25 +64,32 @@ pub(crate) async fn run(InspectArgs { node, operator }: &InspectArgs) -> anyhow:
         })?,
         Which::At(admin) => look(*admin).await?,
     };
-    operator.print(&json!(found), &as_text(&found));
+    let mut json = json!(found);
+    let mut text = as_text(&found);
+    identities.append_to(&mut json, &mut text);
+    operator.print(&json, &text);
     Ok(())
 }
 
-async fn ask(operator: &OperatorArgs, node: &NodeId) -> anyhow::Result<InspectResponse> {
+async fn ask(operator: &OperatorArgs, node: &NodeId) -> anyhow::Result<(InspectResponse, IdentitySummary)> {
     operator
         .with(async |cluster| {
-            let roster = cluster.roster().await?;
+            let mut roster = cluster.roster().await?;
+            roster.endpoints.retain(|_, engine| engine.node.as_ref() == Some(node));
             let target = target(known_node(&roster, node)?);
             let answer = cluster.fabric.call::<Inspect>(&target, &InspectRequest {}, NODE_WITHIN).await;
-            answer.with_context(|| format!("node {node} does not answer"))
+            let found = answer.with_context(|| format!("node {node} does not answer"))?;
+            Ok((found, IdentitySummary::ask(cluster, &roster, roster.nodes.get(node).into_iter()).await))
         })
         .await
 }
 
 /// Reads the node's `/state`, which includes all fields of the response.
-async fn look(admin: SocketAddr) -> anyhow::Result<InspectResponse> {
+async fn look(admin: SocketAddr) -> anyhow::Result<(InspectResponse, IdentitySummary)> {
     let (_, state) = http::get(&format!("http://{admin}/state")).await?;
-    serde_json::from_str(&state).with_context(|| format!("{admin} is not the admin port of a node of this release"))
+    let found = serde_json::from_str(&state)
+        .with_context(|| format!("{admin} is not the admin port of a node of this release"))?;
+    Ok((found, serde_json::from_str(&state)?))
 }
 
 fn size(bytes: u64) -> String {

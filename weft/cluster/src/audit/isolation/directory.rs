@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tokio::time::{Instant, sleep};
-use weft_types::{BlockHash, BlockHasher, Contract};
+use weft_types::{BlockHash, BlockHasher, ModelKey};
 
 use super::report::{Finding, Numbers};
 use super::tenants::{AuditTenant, Pair};
@@ -15,27 +15,34 @@ const LISTED_WITHIN: Duration = Duration::from_secs(5);
 /// Interval between lookups during that wait.
 const ASKED_EVERY: Duration = Duration::from_millis(5);
 
-/// Client of the directory, and the contracts under which the model's blocks are hashed.
+/// Client of the directory, and the model keys under which the model's blocks are hashed.
 pub(super) struct Directory<'a> {
     pub(super) cluster: &'a Cluster,
-    pub(super) contracts: Vec<&'a Contract>,
+    pub(super) keys: Vec<&'a ModelKey>,
 }
 
 impl Directory<'_> {
-    /// Block hashes of a prompt with the tenant's salt, for every contract of the model.
+    /// Block hashes of a prompt with the tenant's salt, for every key of the model.
     pub(super) fn blocks(&self, tenant: &AuditTenant, prompt: &[u32]) -> Vec<BlockHash> {
-        let hasher = |contract: &&Contract| BlockHasher::new(&contract.model_key.with_salt(&tenant.salt));
-        self.contracts.iter().map(hasher).flat_map(|hasher| hasher.prefix(prompt)).collect()
+        self.prefixes(tenant, prompt).concat()
+    }
+
+    fn prefixes(&self, tenant: &AuditTenant, prompt: &[u32]) -> Vec<Vec<BlockHash>> {
+        self.keys.iter().map(|key| BlockHasher::new(&key.with_salt(&tenant.salt)).prefix(prompt)).collect()
     }
 
     /// Number of holders of the beginning of the prompt. Waits for the first one for up to [`LISTED_WITHIN`].
     pub(super) async fn holders(&self, tenant: &AuditTenant, prompt: &[u32]) -> anyhow::Result<usize> {
-        let keys: Vec<_> = self.blocks(tenant, prompt).iter().map(BlockHash::index_key).collect();
+        let prefixes = self.prefixes(tenant, prompt);
         let until = Instant::now() + LISTED_WITHIN;
         loop {
-            let found = self.cluster.client.lookup(&keys, DEADLINE).await.context("cannot look the prompt up")?;
-            if !found.is_empty() || Instant::now() >= until {
-                return Ok(found.len());
+            let mut found = 0;
+            for prefix in &prefixes {
+                let keys: Vec<_> = prefix.iter().map(BlockHash::index_key).collect();
+                found += self.cluster.client.lookup(&keys, DEADLINE).await.context("cannot look the prompt up")?.len();
+            }
+            if found > 0 || Instant::now() >= until {
+                return Ok(found);
             }
             sleep(ASKED_EVERY).await;
         }
