@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from weft_kv._native import Client, Contract, log_to_stderr
+from weft_kv._native import Client, Contract, Identity, log_to_stderr
 
 if TYPE_CHECKING:
     from weft_kv.settings import Settings
@@ -19,7 +19,18 @@ def endpoint_of(settings: Settings, data_rank: int | None) -> str:
     return settings.endpoint if data_rank is None else f"{settings.endpoint}-dp{data_rank}"
 
 
-def attach(settings: Settings, contract: Contract, rank: int | None = None, data_rank: int | None = None) -> Client:
+def url_of(settings: Settings, data_rank: int | None) -> str:
+    """Return the URL of an engine in the cluster. Routers name a data-parallel rank in the requests that they send to it."""
+    return settings.url if data_rank is None else f"{settings.url}#dp{data_rank}"
+
+
+def attach(
+    settings: Settings,
+    contract: Contract,
+    rank: int | None = None,
+    data_rank: int | None = None,
+    identity: Identity | None = None,
+) -> Client:
     """Return the client of the engine, or of one of its ranks. Does not wait for the node.
 
     ``data_rank``: number of this engine among the data-parallel ranks behind its URL; ``None`` if it is the only one.
@@ -29,9 +40,9 @@ def attach(settings: Settings, contract: Contract, rank: int | None = None, data
         settings.socket,
         contract,
         endpoint=endpoint_of(settings, data_rank),
-        # Routers name this rank in the requests that they send to the URL.
-        url=settings.url if data_rank is None else f"{settings.url}#dp{data_rank}",
+        url=url_of(settings, data_rank),
         deadline=settings.deadline,
         rank=rank,
         tenant=settings.tenant or None,
+        identity=identity,
     )

@@ -23,9 +23,9 @@ class Settings:
     model: str = ""
     """Canonical name of the model; default the first name it is served under. Engines share blocks only under the same name."""
     revision: str = ""
-    """Digest of the weights; default a digest of the model's folder (``weft_kv.fingerprint``)."""
+    """Name of the weights, which stands for their checksum where weft cannot read them; default ``weft_kv.fingerprint``."""
     revision_file: str = ""
-    """File with the revision of weights that are changed in place. Read whenever the engine's cache is cleared."""
+    """File with a text under which engines share blocks after their cache was cleared, if their checksum has not changed."""
     tenant: str = ""
     """Tenant whose quota covers the blocks of requests without a cache salt; default none."""
     require_salt: bool = False
@@ -41,6 +41,15 @@ class Settings:
 
     device_copies: bool = True
     """On a GPU, copy directly between the KV cache and the node's memory where the layout allows it; else with torch."""
+    tails: bool = False
+    """Store windows only where prompts end and branch, also for models of which earlier releases have stored all pages."""
+    verify_share: float = 0.005
+    """Tokens that are computed and compared with stored ones, for each loaded token. 0: none; 1: every hit."""
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.verify_share, int | float) or not 0 <= self.verify_share <= 1:
+            message = f"verify_share is {self.verify_share!r}: expected a number from 0 (never) to 1 (every hit)"
+            raise ValueError(message)
 
     @classmethod
     def read(cls, extra: Mapping[str, Any]) -> Self:
