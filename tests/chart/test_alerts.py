@@ -74,6 +74,7 @@ CASES = {
     "WeftChecksumFailures":
         ([series("weft_node_checksum_failures_total", "0x10 1x60", source="host", **POD)],
          [series("weft_node_checksum_failures_total", "1x60", source="host", **POD), series("weft_node_checksum_failures_total", "0x10 1x60", source="disk", **POD)], "15m", {"source": "host", **POD}),
+    "WeftVerificationFailed": ([series("weft_node_mismatched_engines", "0x10 1x10", **POD)], [series("weft_node_mismatched_engines", "1x10 0x10", **POD)], "11m", POD),
     "WeftConnectorOff": ([series("weft_node_off_engines", "0x10 1x10", **POD)], [series("weft_node_off_engines", "1x10 0x10", **POD)], "11m", POD),
     "WeftStoresRefused": ([series("weft_node_refused_blocks_total", "0+5x100", **POD)], [series("weft_node_refused_blocks_total", "5x100", **POD)], "40m", POD),
     "WeftNotAdmitting": ([series("weft_node_loaded_blocks_total", "0+600x100", source="none", **POD), series("weft_node_stored_blocks_total", "9x100", **POD)],

@@ -122,6 +122,14 @@ groups:
           summary: Blocks are damaged
           description: '{{ $value | printf "%.0f" }} blocks did not match their checksums (source: {{ $labels.source }}). Memory or packets are being damaged.'
           runbook_url: docs/runbooks/WeftChecksumFailures.md
+      - alert: WeftVerificationFailed
+        # At once: other engines may be answering from the same blocks.
+        expr: weft_node_mismatched_engines > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Cached blocks differ from what an engine computes
+          description: '{{ $value | printf "%.0f" }} engines at this node have found wrong blocks, and have stopped using them. `weft status` shows which.'
+          runbook_url: docs/runbooks/WeftVerificationFailed.md
       - alert: WeftConnectorOff
         # At once: a connector that has turned itself off stays off.
         expr: weft_node_off_engines > 0
