@@ -9,6 +9,7 @@ from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from unittest import mock
 
+from sglang.srt.managers.scheduler_components.weight_updater import SchedulerWeightUpdaterManager
 from sglang.srt.mem_cache import utils
 from sglang.srt.mem_cache.hicache_storage import (
     HiCacheStorage,
@@ -20,8 +21,12 @@ from sglang.srt.mem_cache.hicache_storage import (
 from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 from vllm.distributed.kv_events import ZmqEventPublisher
 from weft_kv.settings import Settings
-from weft_kv.sglang import WeftStorage, contract
-from weft_kv.sglang.contract import UnsupportedError, derive
+from weft_kv.sglang import WeftStorage
+from weft_kv.sglang.contract import check, model_of
+from weft_kv.sglang.scheduler import SUSPECT
+from weft_kv.sglang.unsupported import UnsupportedError
+
+CONFIG = SimpleNamespace(model_name="org/m-tag-dtype_bfloat16", tp_size=1, pp_size=1)
 
 CLOSE = {"close"}
 """Methods that SGLang calls if they exist."""
@@ -45,7 +50,8 @@ class Interface(unittest.TestCase):
                 self.assertIsNotNone(base, "the engine no longer has it")
                 if not isinstance(base, property):
                     self.assertEqual(parameters(method), parameters(base))
-        self.assertEqual(set(ours.__abstractmethods__), set(), "what has to be overridden")
+        for base in bases:
+            self.assertLessEqual(base.__abstractmethods__, vars(ours).keys(), "what has to be overridden")
 
     def test_overridden_methods_exist_with_the_same_parameters(self):
         self.check(WeftStorage, [HiCacheStorage], CLOSE)
@@ -75,29 +81,27 @@ class Interface(unittest.TestCase):
         with mock.patch.object(utils, "storage_namespace_seed"):
             del utils.storage_namespace_seed
             with self.assertRaisesRegex(UnsupportedError, "do not include salts and adapters"):
-                derive(None, "kv", None, Settings())
+                check(None, Settings())
         with self.assertRaisesRegex(UnsupportedError, "require_salt"):
-            derive(None, "kv", None, Settings(require_salt=True))
+            check(None, Settings(require_salt=True))
 
     def test_engines_with_other_scales_of_fp8_do_not_share_pages(self):
-        config = SimpleNamespace(
-            extra_config={"interface_v1": 1},
-            model_name="m",
-            is_mla_model=False,
-            **dict.fromkeys(["pp_size", "attn_cp_size", "dcp_size", "tp_size"], 1),
-        )
-        sizes = mock.Mock(return_value=([0, 64], [64, 64]))
-        pool = SimpleNamespace(dtype="uint8", layout="page_first", page_size=32, get_page_buffer_meta=sizes)
-        patched = mock.patch.multiple(contract, _arguments=mock.DEFAULT, Contract=mock.DEFAULT)
-        with TemporaryDirectory() as folder, patched as mocks:
+        layouts = set()
+        with TemporaryDirectory() as folder:
             for scales in ("", "[1.0]", "[2.0]"):
                 file = Path(folder, "scales.json")
                 file.write_text(scales)
                 arguments = SimpleNamespace(quantization_param_path=str(file) if scales else None)
-                mocks["_arguments"].return_value = arguments
-                derive(config, "kv", pool, Settings(revision="r"))
-        layouts = {call.kwargs["layout"] for call in mocks["Contract"].call_args_list}
+                layouts.add(model_of(CONFIG, arguments, None, Settings(revision="r")).layout)
         self.assertEqual(len(layouts), 3)
+
+    def test_routers_know_the_model_by_the_name_that_clients_use(self):
+        self.assertEqual(model_of(CONFIG, None, "tag", Settings(revision="r")).served, "org/m")
+
+    def test_every_message_that_updates_weights_is_followed_by_a_checksum(self):
+        methods = inspect.getmembers(SchedulerWeightUpdaterManager, inspect.isfunction)
+        messages = {method.__annotations__.get("recv_req") for _, method in methods} - {None}
+        self.assertEqual({name for name in messages if not SUSPECT.match(name)}, {"GetWeightsByNameReqInput"})
 
     def test_vllm_listens_at_the_loopback_address_of_our_documentation(self):
         documentation = (Path(__file__).parents[2] / "docs" / "engines.md").read_text()

@@ -1,89 +1,80 @@
 """A real SGLang with weft below its hierarchical cache gives the same answers as one without: across nodes, without a daemon,
-with several pools, and with two ranks.
+with several pools, and with several ranks.
 
 Run by `make engines`, like test_vllm.py. cpu_hicache.py lets SGLang's cache run without a GPU.
 """
 
+import socket
 import unittest
+from functools import partial
 from typing import ClassVar
 
-from fixture import ClusterFixture
-from processes import Engine, await_that
-from test_vllm import PROMPTS, loadable, tokens
+import sglang_changes
+from processes import await_that
+from sglang_fixture import HIT, SglangFixture, prompt
+from sglang_process import PAGE
 
-OTHERS = ["Names come from the table. " * 12 + "Third."]
-PAGE = 32
+TEXT = "Names come from the table. " * 12 + "Third."
+WINDOWS = {"layers": 3, "window": 64, "family": "mellum"}
+"""Two layers have a window of 64 tokens and their own pool. One layer has full attention."""
 
 
-class Engines(ClusterFixture):
-    """Starts engines, for every model and parallelism."""
+class Sglang(SglangFixture):
+    """Tests for every model and parallelism."""
 
     split: ClassVar[dict] = {}
     """Settings of SGLang."""
-    pools: ClassVar[dict] = {"kv": 0}
-    """Pools by name, with the number of pages at the end of a prefix that they need; 0 for all."""
-    ranks = 1
-    """Number of processes that have a part of the cache, or their own cache."""
-
-    def engine(self, name: str, node: int | None) -> Engine:
-        settings, log = dict(self.split), self.root / f"{name}.log"
-        if node:
-            settings["weft"] = self.cluster.engine(node, name) | {"deadline": 5.0, "load_deadline": 5.0}
-        engine = Engine(self.root / "model", log, settings, "sglang_engine.py")
-        self.addCleanup(engine.stop)
-        engine.ready()
-        if node:
-            attached = len(self.pools) * self.ranks
-            await_that("all of it is attached", lambda: log.read_text().count("INFO attached") >= attached)
-        return engine
-
-    def await_stored(self, results: list[dict], node: int, before: float = 0) -> int:
-        """Waits until a node has all pages that the prompts need, in all pools. Returns their number."""
-        prefixes = [loadable(result, PAGE) // PAGE for result in results]
-        pages = sum(min(prefix, last or prefix) for prefix in prefixes for last in self.pools.values())
-        await_that("it is stored", lambda: self.cluster.metric(node, "weft_node_stored_blocks_total") >= before + pages)
-        return pages
-
-
-class Sglang(Engines):
-    """Tests for every model and parallelism."""
+    pools = ("kv",)
+    tails = False
 
     def test_an_engine_prefetches_blocks_of_another_one_through_its_own_node(self):
-        plain = self.engine("plain", None)
-        expected, others = plain.generate(PROMPTS), plain.generate(OTHERS)
+        plain = self.start(**self.split)
+        other = prompt()
+        result, others = plain.complete(TEXT), plain.complete(other)["tokens"]
+        expected, hit = result["tokens"], (result["prompt_tokens"] - 1) // PAGE * PAGE
         plain.stop()
-        one = self.engine("one", 1)
-        before = one.generate(PROMPTS)
-        self.assertEqual(tokens(before), tokens(expected))
-        self.assertEqual([result["cached"] for result in before], [0, 0])
-        pages = self.await_stored(expected, 1)
-        full = [result["prompt_tokens"] // PAGE * PAGE for result in expected]
-        await_that("routers find it", lambda: [self.cluster.found(prompt, self.root / "model") for prompt in PROMPTS] == full)
+        one = self.engine(weft={"tails": self.tails}, **self.split)
+        self.assertEqual(self.ask(one, TEXT), (0, expected))
+        await_that("routers find it", lambda: self.cluster.found(TEXT, self.root / "model") == hit)
+        self.assertEqual("pool swa" in one.log.read_text(), "swa" in self.pools and not self.tails, "a contract of its own")
         one.stop()
 
-        two = self.engine("two", 2)
-        results = two.generate(PROMPTS)
-        self.assertEqual(tokens(results), tokens(expected))
-        self.assertEqual([result["cached"] for result in results], [loadable(result, PAGE) for result in expected])
-        self.assertGreaterEqual(self.cluster.metric(2, "weft_node_fetched_blocks_total"), pages, "from the other node")
-        # All but those that were nowhere.
-        counted = self.cluster.metric(2, "weft_node_loaded_blocks_total")
-        counted -= self.cluster.metric(2, 'weft_node_loaded_blocks_total{source="none"}')
-        self.assertEqual(counted, sum(full) // PAGE, "each page of keys and values counts once")
-
-        salted = two.generate(PROMPTS, forget=True, salt="another's")
-        self.assertEqual(tokens(salted), tokens(expected))
-        self.assertEqual([result["cached"] for result in salted], [0, 0])
+        spoilt = self.root / "spoilt"
+        spoilt.write_text("")
+        two = self.engine(
+            weft={"node": 2, "tails": self.tails}, changes=[partial(sglang_changes.spoil_pages, spoilt)], **self.split
+        )
+        before = self.loaded()
+        self.assertEqual(self.ask(two, TEXT), (hit, expected))
+        self.assertGreaterEqual(self.cluster.metric(2, "weft_node_fetched_blocks_total"), hit // PAGE, "from the other node")
+        self.assertEqual(self.loaded() - before, hit // PAGE, "each page of keys and values counts once")
+        self.assertEqual(self.ask(two, TEXT, cache_salt="another's"), (0, expected))
 
         # Negative control: the engine really uses the loaded pages of every pool.
         for pool in self.pools:
-            spoilt = two.generate(PROMPTS, forget=True, spoil=pool)
-            self.assertEqual([result["cached"] for result in spoilt], [loadable(result, PAGE) for result in expected])
-            self.assertNotEqual(tokens(spoilt), tokens(expected))
+            spoilt.write_text(pool)
+            cached, tokens = self.ask(two, TEXT)
+            self.assertEqual(cached, hit)
+            self.assertNotEqual(tokens, expected)
+        spoilt.write_text("")
 
         self.cluster.kill(2)
-        self.assertEqual(tokens(two.generate(OTHERS)), tokens(others))
-        self.assertEqual(tokens(two.generate(PROMPTS, forget=True)), tokens(expected))
+        self.assertEqual(self.ask(two, other), (0, others))
+        self.assertEqual(self.ask(two, TEXT), (0, expected))
+
+    def test_the_eighth_hit_is_verified_by_its_last_page(self):
+        engine = self.engine(weft={"tails": self.tails}, **self.split)
+        text = prompt()
+        expected = self.ask(engine, text, tokens=1)[1]
+        # The first hit was the fixture's.
+        for cached in [HIT] * 6 + [HIT - PAGE, HIT, HIT]:
+            self.assertEqual(self.ask(engine, text, tokens=1), (cached, expected))
+        await_that("the node has counted it", lambda: self.verifications() == 1)
+        self.assertEqual(self.verifications("mismatch"), 0)
+
+    def loaded(self) -> float:
+        name = "weft_node_loaded_blocks_total"
+        return self.cluster.metric(2, name) - self.cluster.metric(2, name + '{source="none"}')
 
 
 class Full(Sglang, unittest.TestCase):
@@ -91,37 +82,81 @@ class Full(Sglang, unittest.TestCase):
 
 
 class Windows(Sglang, unittest.TestCase):
-    """Two layers have a window of 64 tokens and their own pool. One layer has full attention."""
+    """A contract for each pool."""
 
-    model: ClassVar[dict] = {"layers": 3, "window": 64, "family": "mellum"}
-    pools: ClassVar[dict] = {"kv": 0, "swa": 2}
+    model = WINDOWS
+    pools = ("kv", "swa")
+
+
+class Tails(Windows):
+    """One contract for both pools, and two ranks."""
+
+    split: ClassVar[dict] = {"tp_size": 2}
+    tails = True
 
 
 class Tensor(Sglang, unittest.TestCase):
     """Tensor parallelism: each rank has one of the two heads of every layer."""
 
     split: ClassVar[dict] = {"tp_size": 2}
-    ranks = 2
 
 
-class Data(Engines, unittest.TestCase):
+class Pipeline(Sglang, unittest.TestCase):
+    """Pipeline parallelism: one stage has one layer, the other two."""
+
+    model: ClassVar[dict] = {"layers": 3}
+    split: ClassVar[dict] = {"pp_size": 2}
+
+
+class Hosts(SglangFixture, unittest.TestCase):
+    """Each of two ranks is started by a command of its own, and has its own node."""
+
+    def spread(self, nodes: tuple[int, int], **split) -> list:
+        weft = self.weft()
+        shared = {"nnodes": 2, "dist_init_addr": f"127.0.0.1:{free_port()}", **split}
+        hosts = [
+            self.start(weft=weft | {"socket": self.cluster.socket(node)}, node_rank=host, port=free_port(), **shared)
+            for host, node in enumerate(nodes)
+        ]
+        self.await_cache(hosts[0])
+        return hosts
+
+    def test_an_engine_loads_the_parts_of_each_host_through_other_nodes(self):
+        for split in ("tp_size", "pp_size"):
+            with self.subTest(split):
+                text = prompt()
+                expected = self.ask(self.spread((1, 2), **{split: 2})[0], text)[1]
+                self.doCleanups()
+                first, second = self.spread((2, 1), **{split: 2})
+                self.assertEqual(self.ask(first, text), (HIT, expected))
+                if split == "pp_size":
+                    self.cluster.kill(1)
+                    self.assertEqual(self.ask(first, text), (0, expected))
+                first.stop()
+                second.stop()
+
+
+class Data(SglangFixture, unittest.TestCase):
     """Data parallelism: ranks behind one URL, each of which is an endpoint."""
 
-    split: ClassVar[dict] = {"dp_size": 2}
-    ranks = 2
-
     def test_a_rank_prefetches_blocks_of_the_other_one(self):
-        engine = self.engine("engine", 1)
-        names = {f"engine-dp{rank}": f"dp{rank}" for rank in range(self.ranks)}
+        engine = self.start(weft=self.weft(endpoint="engine"), dp_size=2)
+        for rank in range(2):
+            self.await_cache(engine, routed_dp_rank=rank)
+        names = {f"engine-dp{rank}": f"dp{rank}" for rank in range(2)}
         await_that("each rank is an endpoint", lambda: self.cluster.ranks_at("http://127.0.0.1:1") == names)
-        for rank, prompt in enumerate(PROMPTS):
-            before = self.cluster.metric(1, "weft_node_stored_blocks_total")
-            computed = engine.generate([prompt], rank=rank)
-            self.await_stored(computed, 1, before)
-            loaded = engine.generate([prompt], rank=1 - rank)
-            self.assertEqual(tokens(loaded), tokens(computed))
-            self.assertEqual([one["rank"] for one in computed + loaded], [rank, 1 - rank])
-            self.assertEqual([one["cached"] for one in computed + loaded], [0, loadable(computed[0], PAGE)])
+        for rank in range(2):
+            text = prompt()
+            stored = self.cluster.metric(1, "weft_node_stored_blocks_total") + HIT // PAGE
+            computed = engine.complete(text, routed_dp_rank=rank)
+            await_that("it is stored", lambda stored=stored: self.cluster.metric(1, "weft_node_stored_blocks_total") >= stored)
+            self.assertEqual((computed["rank"], computed["cached"]), (rank, 0))
+            self.assertEqual(engine.complete(text, routed_dp_rank=1 - rank), computed | {"rank": 1 - rank, "cached": HIT})
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return server.getsockname()[1]
 
 
 if __name__ == "__main__":

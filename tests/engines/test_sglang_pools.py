@@ -11,12 +11,11 @@ from sglang.srt.mem_cache.device_pool_info import KVBufferLayout, KVBuffers, Mam
 from sglang.srt.mem_cache.hicache_storage import HiCacheStorageConfig, PoolHitPolicy, PoolName, PoolTransfer
 from sglang.srt.mem_cache.pool_host.mamba import MambaPoolHost
 from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
-from sglang.srt.runtime_context import get_parallel
 from weft_kv.sglang import WeftStorage
 
 import cpu_hicache  # noqa: F401 - lets pools be made on a CPU
-from fixture import ClusterFixture
 from processes import await_that
+from sglang_fixture import SglangFixture
 
 PAGE = 32
 SLOTS = 8
@@ -42,6 +41,11 @@ def states() -> MambaPoolHost:
     return MambaPoolHost(info, 2.0, 0, device_capacity=SLOTS, pin_memory=False, layout="page_first")
 
 
+def await_attached(session) -> None:
+    client = await_that("the ranks agree", session.access).client
+    await_that("all pools are shared", lambda: client.attached and all(one.client.attached for one in session.pages.values()))
+
+
 class Engine:
     """The pools of an SGLang, and its storage backend."""
 
@@ -61,12 +65,11 @@ class Engine:
         )
         self.pools = {PoolName.KV: keys_and_values(), PoolName.MAMBA: states(), PoolName.INDEXER: keys_and_values()}
         self.storage = WeftStorage(config, {})
-        with get_parallel().override(dp_rank=None):
-            self.storage.register_mem_pool_host(self.pools[PoolName.KV])
-            for name, pool in self.pools.items():
-                self.storage.register_mem_host_pool_v2(pool, name)
-            self.storage.on_host_pools_registered()
-        await_that("all pools are shared", lambda: all(pages.client.attached for pages in self.storage._pools.values()))  # noqa: SLF001
+        self.storage.register_mem_pool_host(self.pools[PoolName.KV])
+        for name, pool in self.pools.items():
+            self.storage.register_mem_host_pool_v2(pool, name)
+        self.storage.on_host_pools_registered()
+        await_attached(self.storage._cache.session)  # noqa: SLF001
 
     def ends(self, pages: int) -> int:
         """Number of leading pages, out of `pages`, for which the state after the last one can be loaded, too."""
@@ -83,9 +86,9 @@ class Engine:
         return PoolTransfer(name=PoolName.MAMBA, keys=[PAGES[page]], host_indices=torch.tensor([slot]))
 
 
-class Pools(ClusterFixture, unittest.TestCase):
+class Pools(SglangFixture, unittest.TestCase):
     def engine(self, node: int) -> Engine:
-        engine = Engine(str(self.root / "model"), self.cluster.engine(node, f"engine-{node}"))
+        engine = Engine(str(self.root / "model"), self.weft(node, verify_share=0))
         self.addCleanup(engine.storage.close)
         return engine
 

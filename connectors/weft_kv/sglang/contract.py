@@ -2,57 +2,103 @@
 
 from __future__ import annotations
 
-from itertools import groupby
+import re
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-import torch
 from sglang.srt.mem_cache import utils
-from sglang.srt.mem_cache.hicache_storage import PoolName
-from sglang.srt.runtime_context import get_parallel
 
-from weft_kv import fingerprint, kernels
+from weft_kv import fingerprint, kernels, tails
 from weft_kv._native import Contract
+from weft_kv.sglang.pools import KV, RankShape
+from weft_kv.sglang.unsupported import UnsupportedError
 
 if TYPE_CHECKING:
     from sglang.srt.mem_cache.hicache_storage import HiCacheStorageConfig
-    from sglang.srt.mem_cache.pool_host import HostKVCache
 
     from weft_kv.settings import Settings
+    from weft_kv.sglang.plan import Group
 
 
-class UnsupportedError(Exception):
-    """Weft cannot serve an engine with this configuration; the message says what it would take."""
+class Placement(NamedTuple):
+    """Where one rank has its part of a group."""
+
+    contract: Contract
+    rank: int
+    """Its number in that contract."""
+    first: Contract
+    """The contract of the first host, from whose hashes those of further hosts are derived."""
 
 
-def derive(config: HiCacheStorageConfig, name: str, pool: HostKVCache, settings: Settings) -> Contract:
-    """Return the contract of this engine for one of its pools, whose pages are the blocks."""
+def check(config: HiCacheStorageConfig, settings: Settings) -> None:
+    """Raise ``UnsupportedError`` if weft cannot serve this engine."""
     if not hasattr(utils, "storage_namespace_seed"):
         message = "page names of this SGLang do not include salts and adapters, so these would share pages: upgrade SGLang"
         raise UnsupportedError(message)
     if settings.require_salt:
         message = "require_salt is not supported: SGLang does not tell its storage whether a request has a salt"
         raise UnsupportedError(message)
-    extra = config.extra_config or {}
-    if not extra.get("interface_v1"):
+    if not (config.extra_config or {}).get("interface_v1"):
         message = "the extra configuration lacks 'interface_v1': set it to 1, or SGLang passes pages in another order"
         raise UnsupportedError(message)
-    if config.pp_size * config.attn_cp_size * config.dcp_size > 1:
-        message = "pipeline and context parallelism are not supported yet, only tensor parallelism"
+    if config.attn_cp_size * config.dcp_size > 1:
+        message = "context parallelism is not supported, only tensor, pipeline and data parallelism"
         raise UnsupportedError(message)
-    sizes = _sizes(name, pool)
-    arguments = _arguments()
+
+
+class Model(NamedTuple):
+    """What all contracts of an engine have in common."""
+
+    name: str
+    served: str
+    revision: str
+    layout: str
+
+    def place(self, group: Group, groups: Sequence[Group], ranks: Sequence[RankShape], rank: int) -> Placement:
+        """Return the contract of a rank for a group that is no tail. Ranks with the same bytes have their writer's contract."""
+        hosts: dict[str, list[int]] = {}
+        for member, writer in group.writers.items():
+            hosts.setdefault(ranks[writer].host, []).append(member)
+        layout = self._layout(group, groups, ranks)
+        contracts = []
+        placements: dict[int, Placement] = {}
+        for number, members in enumerate(hosts.values()):
+            parts: dict[int, list[int]] = {}
+            for index, member in enumerate(members):
+                parts.setdefault(group.writers[member], []).append(index)
+            contract = Contract(
+                model=self.name,
+                revision=self.revision,
+                # `Contract::further_hosts` (types/src/contract.rs) reads this.
+                layout=layout if len(hosts) == 1 else f"{layout}:host{number}of{len(hosts)}",
+                block_tokens=ranks[rank].pools[group.name].page_size,
+                parts=[(group.page_bytes[writer], readers) for writer, readers in parts.items()],
+                aliases=[self.served],
+            )
+            contracts.append(contract)
+            placements |= {member: Placement(contract, index, contracts[0]) for index, member in enumerate(members)}
+        return placements[rank]
+
+    def _layout(self, group: Group, groups: Sequence[Group], ranks: Sequence[RankShape]) -> str:
+        # From the first component, routers know which engine's names the blocks have.
+        layout = ["sglang-hicache-1", ranks[min(group.writers)].pools[group.name].layout, self.layout]
+        if group.name != KV:
+            layout.append(f"pool-{group.name}")
+        if any(len(one.pools) > 1 or one.tail for one in groups) or any(rank.pools != ranks[0].pools for rank in ranks):
+            layout.append(f"pools-{fingerprint.of_text(repr([sorted(rank.pools.items()) for rank in ranks]))[:16]}")
+        if group.name == KV and (declared := [one.tail for one in groups if one.tail]):
+            layout.append(tails.layout_of(declared))
+        return ":".join(layout)
+
+
+def model_of(config: HiCacheStorageConfig, arguments: Any, format_tag: str | None, settings: Settings) -> Model:  # noqa: ANN401
+    """Describe an engine's model. ``arguments``: those that SGLang was started with."""
     path = str(getattr(arguments, "model_path", None) or config.model_name or "")
     layout = [
-        # From this, routers know which engine's names the blocks have.
-        "sglang-hicache-1",
-        str(pool.dtype).removeprefix("torch."),
-        type(pool).__name__,
-        str(pool.layout),
-        "+".join(f"{len(list(alike))}x{size}" for size, alike in groupby(sizes)),
         f"tp{config.tp_size}",
         kernels.of_this_machine(),
-        # `pool.dtype` is the storage type, which is the same for all types of eight bits.
+        # A pool's type is the storage type, which is the same for all types of eight bits.
         f"kv-{getattr(arguments, 'kv_cache_dtype', None)}",
         f"q-{getattr(arguments, 'quantization', None)}",
     ]
@@ -62,57 +108,16 @@ def derive(config: HiCacheStorageConfig, name: str, pool: HostKVCache, settings:
     if scales := getattr(arguments, "quantization_param_path", None):
         # Keys and values of fp8 are multiplied by them.
         layout.append(f"scales-{fingerprint.of_text(Path(scales).read_text())}")
-    if name != PoolName.KV:
-        layout.append(f"pool-{name}")
-    # SGLang adds its pool's storage format to the model's name. Clients ask for the model without it.
+    if config.pp_size > 1:
+        layout.append(f"pp{config.pp_size}")
+    try:
+        revision = settings.revision or fingerprint.of_model(path, getattr(arguments, "revision", None))
+    except fingerprint.FingerprintError:
+        if arguments is None:
+            # Outside of an engine, no checksum tells weights apart.
+            raise
+        revision = fingerprint.UNNAMED
+    # SGLang adds its pool's storage format and type to the model's name. Clients ask for the model without them.
     model = config.model_name or path
-    served = model.removesuffix(f"-{getattr(pool, 'storage_format_tag', None)}")
-    return Contract(
-        model=settings.model or Path(model).name,
-        revision=settings.revision or fingerprint.of_model(path, getattr(arguments, "revision", None)),
-        layout=":".join(layout),
-        block_tokens=pool.page_size,
-        parts=_parts(config, name, sum(sizes)),
-        aliases=[served],
-    )
-
-
-def data_rank() -> int | None:
-    """Return the number of this engine among the data-parallel ranks behind its URL; ``None`` if it is the only one."""
-    parallel = get_parallel()
-    # A single engine may have a rank, too.
-    return None if parallel.dp_rank is None or parallel.num_dp_ranks == 1 else int(parallel.dp_rank)
-
-
-def _sizes(name: str, pool: HostKVCache) -> list[int]:
-    """Return the bytes of each piece of a page."""
-    if name.startswith(PoolName.DRAFT):
-        message = f"pool '{name}': different draft models cannot be distinguished yet"
-        raise UnsupportedError(message)
-    try:
-        places = pool.get_page_buffer_meta(torch.arange(pool.page_size))
-    except (ValueError, NotImplementedError) as error:
-        message = f"pool '{name}' does not expose its pages ({error}): try --hicache-mem-layout page_first"
-        raise UnsupportedError(message) from error
-    if places is None:
-        message = f"pool '{name}' has no bytes: models with all keys and values in other pools are not supported yet"
-        raise UnsupportedError(message)
-    return list(places[1])
-
-
-def _parts(config: HiCacheStorageConfig, name: str, page_bytes: int) -> list[tuple[int, list[int]]]:
-    """Return the ranks' parts: some of the heads each, or with MLA all the same, except for the state of recurrent layers."""
-    ranks = list(range(config.tp_size))
-    if config.is_mla_model and name != PoolName.MAMBA:
-        return [(page_bytes, ranks)]
-    return [(page_bytes, [rank]) for rank in ranks]
-
-
-def _arguments() -> Any:  # noqa: ANN401 - SGLang has no types here
-    """Return the arguments that SGLang was started with, or ``None`` where it does not give them."""
-    try:
-        from sglang.srt.runtime_context import get_server_args  # noqa: PLC0415 - it has moved before
-
-        return get_server_args()
-    except Exception:
-        return None
+    served = re.sub(r"-dtype_\w+$", "", model).removesuffix(f"-{format_tag}")
+    return Model(settings.model or Path(model).name, served, revision, ":".join(layout))

@@ -1,102 +1,149 @@
-"""Pages of one of SGLang's host pools as blocks of weft."""
+"""Pages of a group of SGLang's host pools as blocks of weft."""
 
 from __future__ import annotations
 
+import ctypes
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from weft_kv.misses import Misses
-from weft_kv.weights import hasher
+import torch
+
+from weft_kv._native import BlockHasher, Client, Stored
+from weft_kv.settings import Settings
+from weft_kv.sglang.contract import Placement
+from weft_kv.tails import slot_hash
 
 if TYPE_CHECKING:
-    from collections import Counter
-    from collections.abc import Iterator
-
-    import torch
     from sglang.srt.mem_cache.pool_host import HostKVCache
 
-    from weft_kv._native import Client, Contract
-    from weft_kv.settings import Settings
-    from weft_kv.weights import Weights
+Pieces = list[tuple[int, int]]
+"""Address and size of each piece of memory that has a page."""
 
 
 class Pages:
-    """A rank's part of the pages of a pool, by SGLang's own page hashes."""
+    """A rank's part of the pages of a group, by SGLang's own page hashes. A ``revision`` of ``None`` is the contract's."""
 
     def __init__(
-        self,
-        client: Client,
-        reader: Client,
-        contract: Contract,
-        rank: int,
-        pool: HostKVCache,
-        settings: Settings,
-        counts: Counter[str],
-        weights: Weights,
+        self, client: Client, placement: Placement, pools: Sequence[HostKVCache], settings: Settings, counts: Counter[str]
     ) -> None:
         self.client = client
-        self._reader = reader
-        self.page_size = pool.page_size
+        self.pools = pools
+        self.page_size: int = pools[0].page_size
         """Pool indices of a page."""
-        self.deadline = settings.load_deadline
-        """Longest wait for pages, in seconds."""
-        self._pool = pool
+        self._placement = placement
+        self._settings = settings
         self._counts = counts
-        self._turn = max(1, settings.staging_bytes // contract.rank_bytes(rank))
-        """Pages that are pinned in the node at a time."""
-        self._contract = contract
-        self._weights = weights
-        self._misses = Misses(pool.page_size)
+        self._slot_bytes = placement.contract.rank_bytes(placement.rank)
+        self._width = 1
+        """Slots of a page."""
 
-    def find(self, keys: list[str]) -> int:
+    def find(self, keys: list[str], revision: str | None, client: Client | None = None) -> int:
         """Count the leading pages that the node has, after it fetched what other nodes have."""
-        lookup = self.client.lookup(self._hashes(keys), self.deadline)
+        if not keys:
+            return 0
+        lookup = (client or self.client).lookup(self._hashes(keys, revision), self._settings.load_deadline)
         try:
-            lookup.wait(self.deadline)
-            found = len(lookup)
+            lookup.wait(self._settings.load_deadline)
+            return len(lookup) // self._width
         finally:
             lookup.release()
-        self._misses.missed(keys[found:])
-        return found
 
-    def load(self, keys: list[str], indices: torch.Tensor) -> int:
-        """Load leading pages into the pool. Returns how many were loaded."""
+    def load(self, keys: list[str], indices: torch.Tensor, revision: str | None) -> int:
+        """Load leading pages into the pools. Returns how many were loaded."""
         done = 0
-        for batch, pieces in self._batches(keys, indices):
-            loaded = self._reader.load_pieces(self._hashes(batch), pieces, self.deadline)
+        for hashes, pages in self._batches(keys, indices, revision):
+            loaded = self._load(hashes, pages)
             done += loaded
-            if loaded < len(batch):
+            if loaded < len(pages):
                 break
         self._counts["loaded"] += done
         return done
 
-    def store(self, keys: list[str], indices: torch.Tensor) -> int:
+    def store(self, keys: list[str], indices: torch.Tensor, revision: str | None) -> int:
         """Store pages. Returns how many of the leading ones the node has now."""
-        self._weights.has_blocks = True
-        # SGLang does not tell its storage how fast it computes.
-        if (rate := self._misses.computed(keys)) is not None:
-            self.client.computes(rate)
         done = 0
-        for batch, pieces in self._batches(keys, indices):
-            stored = self.client.store_pieces(self._hashes(batch), pieces)
+        for hashes, pages in self._batches(keys, indices, revision):
+            stored = self._store(hashes, pages)
             for count in ("stored", "present", "refused"):
-                self._counts[count] += getattr(stored, count)
-            done += stored.stored + stored.present
+                self._counts[count] += getattr(stored, count) // self._width
             if stored.refused:
+                # The node does not say which.
                 break
+            done += len(pages)
         return done
 
-    def close(self) -> None:
-        """Leave the node."""
-        self._reader.close()
-        self.client.close()
+    def read(self, key: str, revision: str | None) -> torch.Tensor | None:
+        """Return the stored bytes of a page, if the node has them."""
+        row = self._rows(1)[0]
+        loaded = self.client.load(self._hashes([key], revision), row.numpy(), self._settings.load_deadline)
+        return row if loaded == self._width else None
 
-    def _batches(self, keys: list[str], indices: torch.Tensor) -> Iterator[tuple[list[str], list[tuple[int, int]]]]:
-        """Keys, and address and size of each piece of memory that has their pages in the pool."""
-        size = self.page_size
-        for begin in range(0, len(keys), self._turn):
-            batch = keys[begin : begin + self._turn]
-            pointers, sizes = self._pool.get_page_buffer_meta(indices[begin * size : (begin + len(batch)) * size])
-            yield batch, list(zip(pointers, sizes, strict=True))
+    def _load(self, hashes: list[bytes], pages: list[Pieces]) -> int:
+        return self.client.load_pieces(hashes, [piece for page in pages for piece in page], self._settings.load_deadline)
 
-    def _hashes(self, keys: list[str]) -> list[bytes]:
-        return hasher(self._contract, self._weights.revision).named(key.encode() for key in keys)
+    def _store(self, hashes: list[bytes], pages: list[Pieces]) -> Stored:
+        return self.client.store_pieces(hashes, [piece for page in pages for piece in page])
+
+    def _rows(self, pages: int) -> torch.Tensor:
+        return torch.zeros(pages, self._width * self._slot_bytes, dtype=torch.uint8, device="cpu")
+
+    def _batches(
+        self, keys: list[str], indices: torch.Tensor, revision: str | None
+    ) -> Iterator[tuple[list[bytes], list[Pieces]]]:
+        """Hashes and pieces of as many pages as are pinned in the node at a time."""
+        turn = max(1, self._settings.staging_bytes // (self._width * self._slot_bytes))
+        for begin in range(0, len(keys), turn):
+            places = indices[begin * self.page_size : (begin + turn) * self.page_size]
+            by_page = zip(*(pieces_of(pool, places) for pool in self.pools), strict=True)
+            pages = [[piece for pieces in page for piece in pieces] for page in by_page]
+            yield self._hashes(keys[begin : begin + turn], revision), pages
+
+    def _hashes(self, keys: list[str], revision: str | None) -> list[bytes]:
+        contract, _, first = self._placement
+        hashes = self._slots_of(BlockHasher(first, revision=revision).named(key.encode() for key in keys))
+        return hashes if contract is first else BlockHasher(contract).named(hashes)
+
+    def _slots_of(self, blocks: list[bytes]) -> list[bytes]:
+        return blocks
+
+
+class TailPages(Pages):
+    """Pages that are cut into further slots of their blocks. They pass through a buffer, in which the last slot is padded."""
+
+    def __init__(self, block: Pages, pools: Sequence[HostKVCache], slots: range) -> None:
+        super().__init__(block.client, block._placement, pools, block._settings, block._counts)  # noqa: SLF001 - of its own base
+        self._slots = slots
+        self._width = len(slots)
+
+    def _load(self, hashes: list[bytes], pages: list[Pieces]) -> int:
+        rows = self._rows(len(pages))
+        loaded = self.client.load(hashes, rows.numpy(), self._settings.load_deadline) // self._width
+        for buffered, address, size in _places(rows[:loaded], pages[:loaded]):
+            ctypes.memmove(address, buffered, size)
+        return loaded
+
+    def _store(self, hashes: list[bytes], pages: list[Pieces]) -> Stored:
+        rows = self._rows(len(pages))
+        for buffered, address, size in _places(rows, pages):
+            ctypes.memmove(buffered, address, size)
+        return self.client.store(hashes, rows.numpy())
+
+    def _slots_of(self, blocks: list[bytes]) -> list[bytes]:
+        return [slot_hash(block, slot) for block in blocks for slot in self._slots]
+
+
+def pieces_of(pool: HostKVCache, indices: torch.Tensor) -> list[Pieces]:
+    """Return the pieces of each page at these indices of a pool."""
+    pieces = list(zip(*pool.get_page_buffer_meta(indices), strict=True))
+    each = len(pieces) * pool.page_size // len(indices)
+    return [pieces[begin : begin + each] for begin in range(0, len(pieces), each)]
+
+
+def _places(rows: torch.Tensor, pages: list[Pieces]) -> Iterator[tuple[int, int, int]]:
+    """Yield the address of each piece in its page's row, its address in its pool, and its size."""
+    for row, page in zip(rows, pages, strict=True):
+        offset = 0
+        for address, size in page:
+            yield row.narrow(0, offset, size).data_ptr(), address, size
+            offset += size

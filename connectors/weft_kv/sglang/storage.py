@@ -1,203 +1,247 @@
 """The storage backend that SGLang loads: shares pages of its host pools through the node, by SGLang's own page hashes.
 
-SGLang creates one for each rank, which has its part of every page, and calls it from storage threads. These may wait, and every
-wait has a deadline. No method raises: a failure is a missing page.
-
-A model with several kinds of layers has a pool for each, and each pool has a contract. The cluster knows the engine by the
-contract of its keys and values; only its node knows the others.
+SGLang creates one for each rank, which has its part of every page. No method raises, whatever its arguments: a failure turns weft
+off, and every page is missing from then on. For the same reason, all that can be missing is imported late.
 """
+
+# ruff: noqa: ANN401, ARG002, PLC0415 - SGLang has no types here, and dictates the parameters
 
 from __future__ import annotations
 
-import logging
+import contextlib
+import functools
+import threading
 from collections import Counter
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from sglang.srt.mem_cache.hicache_storage import HiCacheStorage, PoolName, PoolTransferResult
+from sglang.srt.mem_cache import hicache_storage
 
 from weft_kv import off
-from weft_kv.attachment import attach, endpoint_of
-from weft_kv.fingerprint import FingerprintError
 from weft_kv.settings import Settings
-from weft_kv.sglang.contract import UnsupportedError, data_rank, derive
-from weft_kv.sglang.longest_prefix import find_longest_prefix
-from weft_kv.sglang.pages import Pages
-from weft_kv.weights import Weights
+from weft_kv.sglang.hooks import Hooks
+from weft_kv.sglang.log import logger
+from weft_kv.sglang.ranks import Ranks, new_store
+from weft_kv.sglang.scheduler import Observer, find_scheduler
+from weft_kv.sglang.unsupported import UnsupportedError
+from weft_kv.sglang.weights import Weights
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     import torch
-    from sglang.srt.mem_cache.hicache_storage import HiCacheStorageConfig, HiCacheStorageExtraInfo, PoolTransfer
+    from sglang.srt.mem_cache.hicache_storage import PoolTransfer, PoolTransferResult
     from sglang.srt.mem_cache.pool_host import HostKVCache
 
-# Under SGLang's logger, so that it is seen where SGLang's own messages are.
-logger = logging.getLogger("sglang.srt.weft")
+    from weft_kv.sglang.cache import Cache
 
 
-class WeftStorage(HiCacheStorage):  # type: ignore[misc]  # SGLang has no types here
+def _guarded(miss: Callable[[list[Any]], object] = lambda _: None) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Let a method answer with ``miss`` of its first list of keys or transfers if it fails, or if it returns ``None``."""
+
+    def decorate(method: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(method)
+        def guarded(self: WeftStorage, *args: Any, **kwargs: Any) -> Any:
+            try:
+                if (result := method(self, *args, **kwargs)) is not None:
+                    return result
+            except Exception as error:
+                self._turn_off(method.__name__, error)
+            return miss(next((list(value) for value in (*args, *kwargs.values()) if isinstance(value, list | tuple)), []))
+
+        return guarded
+
+    return decorate
+
+
+def _no_pages(keys: list[str]) -> list[bool]:
+    return [False] * len(keys)
+
+
+def _no_transfers(transfers: list[PoolTransfer]) -> dict[str, list[bool]]:
+    return {getattr(one, "name", ""): _no_pages(getattr(one, "keys", None) or []) for one in transfers}
+
+
+class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLang has no types here
     """Saves the pages that SGLang backs up, and gives those it prefetches."""
 
-    def __init__(self, storage_config: HiCacheStorageConfig, kwargs: dict[str, Any] | None = None) -> None:  # noqa: ARG002
-        self._config = storage_config
-        self._pools: dict[str, Pages] = {}
-        """Empty when weft is off."""
+    rank_keyed_mha_drafts = True
+    """Has every rank store its heads of a draft model, also if the first alone stores the pages of the model itself."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        self._config: Any = next((value for value in (*args, *kwargs.values()) if hasattr(value, "extra_config")), None)
         self.counts: Counter[str] = Counter()
         """Pages loaded, stored, present and refused so far, of all pools."""
-        self._weights: Weights | None = None
-        self._is_off = False
+        self._pools: dict[str, HostKVCache] = {}
+        self._hooks = Hooks(self._turn_off)
+        self._scheduler = find_scheduler()
+        self._observer: Observer | None = None
+        self._cache: Cache | None = None
+        """``None`` when weft is off."""
+        self._off = threading.Lock()
+        """Taken for good when weft turns off."""
+        self._starts_with_scheduler = getattr(self._scheduler, "is_initializing", False)
+        self._prepare()
 
+    @_guarded()
     def register_mem_pool_host(self, mem_pool_host: HostKVCache) -> None:
-        """Attach with the pool of keys and values, which SGLang has allocated."""
-        super().register_mem_pool_host(mem_pool_host)
-        self._attach(PoolName.KV, mem_pool_host)
+        """Take the pool of keys and values, which SGLang has allocated."""
+        self._pools["kv"] = self.mem_pool_host = mem_pool_host
 
+    @_guarded()
     def register_mem_host_pool_v2(self, host_pool: HostKVCache, host_pool_name: str) -> None:
-        """Attach another pool. SGLang passes that of keys and values here again."""
+        """Take another pool. SGLang passes that of keys and values here again."""
         super().register_mem_host_pool_v2(host_pool, host_pool_name)
-        if self._pools and host_pool_name != PoolName.KV:
-            self._attach(host_pool_name, host_pool)
+        self._pools.setdefault(str(host_pool_name), host_pool)
 
-    def batch_exists(self, keys: list[str], extra_info: HiCacheStorageExtraInfo | None = None) -> int:  # noqa: ARG002
+    @_guarded()
+    def on_host_pools_registered(self) -> None:
+        """Attach an engine that is already running."""
+        if not self._starts_with_scheduler:
+            self._start()
+
+    @_guarded(lambda _: 0)
+    def batch_exists(self, keys: list[str], extra_info: Any = None) -> int | None:
         """Count the leading pages that are available. Those of other nodes are fetched first."""
-        try:
-            pools = self._pools
-            return pools[PoolName.KV].find(keys) if pools else 0
-        except Exception as error:
-            self._give_up("batch_exists", error)
-            return 0
+        return self._cache.find(keys, []).kv_hit_pages if self._cache else None
 
+    @_guarded(lambda _: hicache_storage.PoolTransferResult.empty())
     def batch_exists_v2(
-        self,
-        keys: list[str],
-        pool_transfers: list[PoolTransfer] | None = None,
-        extra_info: HiCacheStorageExtraInfo | None = None,  # noqa: ARG002
-    ) -> PoolTransferResult:
+        self, keys: list[str], pool_transfers: list[PoolTransfer] | None = None, extra_info: Any = None
+    ) -> PoolTransferResult | None:
         """Count the leading pages that are available, with the pages that other pools need for them."""
-        try:
-            if pools := self._pools:
-                return find_longest_prefix(pools, keys, pool_transfers or [], pools[PoolName.KV].deadline)
-        except Exception as error:
-            self._give_up("batch_exists_v2", error)
-        return PoolTransferResult.empty()
+        return self._cache.find(keys, pool_transfers or []) if self._cache else None
 
-    def batch_get_v1(
-        self,
-        keys: list[str],
-        host_indices: torch.Tensor,
-        extra_info: HiCacheStorageExtraInfo | None = None,  # noqa: ARG002
-    ) -> list[bool]:
+    @_guarded(_no_pages)
+    def batch_get_v1(self, keys: list[str], host_indices: torch.Tensor, extra_info: Any = None) -> list[bool] | None:
         """Load pages into the pool. Returns whether each was loaded."""
-        return self._move(Pages.load, PoolName.KV, keys, host_indices)
+        return self._move(self._cache.load, "kv", keys, host_indices) if self._cache else None
 
-    def batch_set_v1(
-        self,
-        keys: list[str],
-        host_indices: torch.Tensor,
-        extra_info: HiCacheStorageExtraInfo | None = None,  # noqa: ARG002
-    ) -> list[bool]:
+    @_guarded(_no_pages)
+    def batch_set_v1(self, keys: list[str], host_indices: torch.Tensor, extra_info: Any = None) -> list[bool] | None:
         """Store pages of the pool. Returns whether the node has each."""
-        return self._move(Pages.store, PoolName.KV, keys, host_indices)
+        return self._move(self._cache.store, "kv", keys, host_indices) if self._cache else None
 
-    def batch_get_v2(
-        self,
-        transfers: list[PoolTransfer],
-        extra_info: HiCacheStorageExtraInfo | None = None,  # noqa: ARG002
-    ) -> dict[str, list[bool]]:
+    @_guarded(_no_transfers)
+    def batch_get_v2(self, transfers: list[PoolTransfer], extra_info: Any = None) -> dict[str, list[bool]] | None:
         """Load pages into several pools, each as ``batch_get_v1``."""
-        return {one.name: self._move(Pages.load, one.name, one.keys or [], one.host_indices) for one in transfers}
+        return self._move_all(self._cache.load, transfers) if self._cache else None
 
-    def batch_set_v2(
-        self,
-        transfers: list[PoolTransfer],
-        extra_info: HiCacheStorageExtraInfo | None = None,  # noqa: ARG002
-    ) -> dict[str, list[bool]]:
+    @_guarded(_no_transfers)
+    def batch_set_v2(self, transfers: list[PoolTransfer], extra_info: Any = None) -> dict[str, list[bool]] | None:
         """Store pages of several pools, each as ``batch_set_v1``."""
-        return {one.name: self._move(Pages.store, one.name, one.keys or [], one.host_indices) for one in transfers}
+        return self._move_all(self._cache.store, transfers) if self._cache else None
 
+    @_guarded(lambda _: False)
     def exists(self, key: str) -> bool:
         """Whether a page is available."""
-        return self.batch_exists([key]) == 1
+        return bool(self.batch_exists([key]))
 
     # SGLang calls these only without `interface_v1`, where its pages have another byte order: weft is off then.
 
-    def get(self, key: str, target_location: Any = None, target_sizes: Any = None) -> None:  # noqa: ANN401
+    @_guarded()
+    def get(self, key: str, target_location: Any = None, target_sizes: Any = None) -> None:
         """Nothing."""
 
-    def batch_get(self, keys: list[str], target_locations: Any = None, target_sizes: Any = None) -> list[None]:  # noqa: ANN401, ARG002
+    @_guarded(lambda keys: [None] * len(keys))
+    def batch_get(self, keys: list[str], target_locations: Any = None, target_sizes: Any = None) -> None:
         """Nothing."""
-        return [None] * len(keys)
 
-    def set(self, key: str, value: Any = None, target_location: Any = None, target_sizes: Any = None) -> bool:  # noqa: ANN401, ARG002
+    @_guarded(lambda _: False)
+    def set(self, key: str, value: Any = None, target_location: Any = None, target_sizes: Any = None) -> None:
         """Nothing."""
-        return False
 
-    def batch_set(
-        self,
-        keys: list[str],  # noqa: ARG002
-        values: Any = None,  # noqa: ANN401, ARG002
-        target_locations: Any = None,  # noqa: ANN401, ARG002
-        target_sizes: Any = None,  # noqa: ANN401, ARG002
-    ) -> bool:
+    @_guarded(lambda _: False)
+    def batch_set(self, keys: list[str], values: Any = None, target_locations: Any = None, target_sizes: Any = None) -> None:
         """Nothing."""
-        return False
 
+    @_guarded()
     def clear(self) -> None:
-        """Forget all earlier pages: the weights may be others now."""
-        if self._weights is not None:
-            self._weights.change()
-            if pages := self._pools.get(PoolName.KV):
-                self._weights.report(pages.client)
+        """Forget all earlier pages."""
+        if self._observer:
+            self._observer.weights.suspect(cleared=True)
+        elif self._cache:
+            self._cache.session.weights.suspect(cleared=True)
+            self._cache.session.weights.refresh()
 
+    @_guarded()
     def close(self) -> None:
         """Leave the cluster."""
-        pools, self._pools = self._pools, {}
-        if pools:
-            logger.info("weft: %s", dict(self.counts))
-        for pages in pools.values():
-            pages.close()
+        self._hooks.remove()
+        self._detach()
 
-    def _attach(self, name: str, pool: HostKVCache) -> None:
-        """Share a pool's pages. If one pool cannot be shared, weft is off for the engine."""
-        try:
-            settings = Settings.read((self._config.extra_config or {}).get("weft", {}))
-            contract = derive(self._config, name, pool, settings)
-            rank, engine = self._config.tp_rank, data_rank()
-            # The first rank attaches the engine, the others join it.
-            client = attach(settings, contract, None if name == PoolName.KV and rank == 0 else rank, engine)
-            self._weights = self._weights or Weights(settings.revision_file, logger)
-            # What the first client looks up is counted. What is then loaded is the same blocks, so a rank does that.
-            reader = attach(settings, contract, rank, engine) if name == PoolName.KV and rank == 0 else client
-            self._pools[name] = Pages(client, reader, contract, rank, pool, settings, self.counts, self._weights)
-            logger.info("weft: pool %s of endpoint %s at %s, %r", name, endpoint_of(settings, engine), settings.socket, contract)
-        except (UnsupportedError, FingerprintError) as error:
-            self._turn_off(str(error))
-        except Exception as error:
-            self._turn_off(f"{type(error).__name__}: {error}", error)
+    @_guarded()
+    def _prepare(self) -> None:
+        if self._starts_with_scheduler:
+            # By then the pools of a draft model are there, too.
+            self._hooks.add(self._scheduler, "init_request_dispatcher", after=self._start)
 
-    def _move(
-        self,
-        way: Callable[[Pages, list[str], torch.Tensor], int],
-        name: str,
-        keys: list[str],
-        indices: torch.Tensor | None,
-    ) -> list[bool]:
+    def _start(self) -> None:
+        ranks = Ranks(self._config, new_store())
+        if self._off.locked():
+            return
+        settings = Settings.read(self._extra())
+        if self._scheduler is not None:
+            self._observer = Observer(self._scheduler, self._hooks, ranks.nonce, settings.revision)
+
+        from weft_kv.sglang.cache import Cache
+        from weft_kv.sglang.engine import Engine
+        from weft_kv.sglang.session import Session
+
+        engine = Engine.of(self._scheduler)
+        weights = self._observer.weights if self._observer else Weights(lambda: "of the contract", "", has_computed=False)
+        session = Session(self._config, settings, self._pools, engine, ranks, weights, self.counts)
+        self._cache = Cache(session)
+        if self._observer:
+            self._observer.on_request = session.count_request
+        session.start(self._turn_off)
+
+    def _move_all(self, way: Callable[..., int], transfers: list[PoolTransfer]) -> dict[str, list[bool]]:
+        results: dict[str, list[bool]] = {}
+        for one in transfers:
+            results.setdefault(one.name, []).extend(self._move(way, str(one.name), one.keys or [], one.host_indices))
+        return results
+
+    def _move(self, way: Callable[..., int], name: str, keys: list[str], indices: torch.Tensor | None) -> list[bool]:
         """Load or store pages of a pool. Returns whether that succeeded for each."""
-        done = 0
-        try:
-            # If there are fewer indices than pages, SGLang has no room for the pages, and needs none of them.
-            if (pages := self._pools.get(name)) and indices is not None and len(indices) == len(keys) * pages.page_size:
-                done = way(pages, keys, indices)
-        except Exception as error:
-            self._give_up(f"{way.__name__} of pool {name}", error)
+        # If there are fewer indices than pages, SGLang has no room for the pages, and needs none of them.
+        has_room = indices is not None and len(indices) == len(keys) * self._pools[name].page_size
+        done = way(name, keys, indices) if has_room else 0
         return [position < done for position in range(len(keys))]
 
-    def _give_up(self, where: str, error: Exception) -> None:
-        """Turn weft off for good, after an internal error."""
-        self._turn_off(f"{where} failed ({type(error).__name__}: {error})", error)
+    def _extra(self) -> Any:
+        return (getattr(self._config, "extra_config", None) or {}).get("weft", {})
 
-    def _turn_off(self, reason: str, error: Exception | None = None) -> None:
-        self.close()
-        if not self._is_off:
-            self._is_off = True
-            off.report(logger, (self._config.extra_config or {}).get("weft", {}), reason, error)
+    def _detach(self) -> None:
+        cache, self._cache = self._cache, None
+        if self._observer:
+            self._observer.on_request = None
+        if cache:
+            logger.info("weft: %s", dict(self.counts))
+            cache.session.close()
+
+    def _turn_off(self, where: str, error: Exception) -> None:
+        if not self._off.acquire(blocking=False):
+            return
+        self._detach()
+        models: list[str] = []
+        extra = self._extra()
+        rank = None
+        # What has failed may be one of these.
+        with contextlib.suppress(Exception):
+            arguments = self._scheduler.server_args
+            # Only the node of the first rank registers the engine.
+            if self._config.tp_rank or self._config.pp_rank:
+                extra = {name: value for name, value in extra.items() if name != "model"}
+            else:
+                models = [arguments.served_model_name or arguments.model_path]
+        with contextlib.suppress(Exception):
+            from weft_kv.sglang.engine import data_rank
+
+            rank = data_rank()
+        if isinstance(error, UnsupportedError):
+            off.report(logger, extra, str(error), models=models, data_rank=rank)
+        else:
+            off.report(logger, extra, f"{where} failed ({type(error).__name__}: {error})", error, models=models, data_rank=rank)
+
+
+# A method that a later SGLang declares abstract must not keep it from starting.
+WeftStorage.__abstractmethods__ = frozenset()

@@ -1,0 +1,229 @@
+"""A real SGLang loads only pages that it would have computed, whatever other engines and its own earlier weights have stored."""
+
+import json
+import shutil
+import subprocess
+import unittest
+from functools import partial
+
+import torch
+from safetensors.torch import load_file, save_file
+from weft_kv import _native
+
+import sglang_changes
+import tiny_model
+from processes import HERE, await_that
+from sglang_fixture import HIT, SglangFixture, prompt
+from sglang_process import PAGE
+
+RELEASE = "f29358a9"
+"""The last release whose engines had no identity."""
+NAMED = {"revision": "named"}
+"""Gives engines one contract, whatever their files are."""
+
+
+class Models(SglangFixture):
+    """Variants of the model, which give other answers."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        tiny_model.make(cls.root / "retrained", seed=1)
+        for name in ("copy", "edited", "rotated"):
+            shutil.copytree(cls.root / "model", cls.root / name)
+        # Only the second rank of two has these rows, and the contract's digest takes no sample of them.
+        weights = load_file(cls.root / "model/model.safetensors")
+        weights["model.layers.1.self_attn.v_proj.weight"][38:58] *= -1
+        save_file(weights, cls.root / "edited/model.safetensors", {"format": "pt"})
+        config = json.loads((cls.root / "model/config.json").read_text())
+        config["rope_parameters"]["rope_theta"] = 50.0
+        (cls.root / "rotated/config.json").write_text(json.dumps(config))
+
+    def once(self, text: list[int], *model: str, **settings) -> tuple[int, list[int]]:
+        engine = self.engine(*model, **settings)
+        answer = self.ask(engine, text)
+        engine.stop()
+        return answer
+
+
+class Settings(Models, unittest.TestCase):
+    def test_harmless_differences_share(self):
+        text = prompt()
+        expected = self.once(text, changes=[partial(sglang_changes.record_settings, self.root / "settings")])[1]
+        # Forked engines have the same addresses, but others do not.
+        self.assertNotIn(" at 0x", (self.root / "settings").read_text())
+        environment = partial(sglang_changes.set_environment, SGLANG_LOG_MS="1", SGLANG_SERVICE_HOST="127.0.0.9")
+        harmless = {"port": 31999, "random_seed": 7, "max_total_tokens": 2048, "mem_fraction_static": 0.25, "hicache_ratio": 3.0}
+        harmless |= {"max_running_requests": 3, "chunked_prefill_size": 64, "context_length": 1024, "served_model_name": "other"}
+        self.assertEqual(self.once(text, "copy", changes=[environment], api_key="a", **harmless), (HIT, expected))
+
+    def test_other_differences_do_not_share_and_each_engine_has_a_cache(self):
+        text = prompt()
+        self.once(text, weft=NAMED)
+        for model, settings in (
+            ("model", {"load_format": "dummy"}),
+            ("edited", {}),
+            ("rotated", {}),
+            ("model", {"mm_process_config": {"image": {"max_pixels": 64}}}),
+            ("model", {"changes": [partial(sglang_changes.set_environment, SGLANG_NOVELTY="1")]}),
+        ):
+            with self.subTest(model, **settings):
+                self.assertEqual(self.once(text, model, weft=NAMED, **settings)[0], 0)
+
+    def test_the_weights_of_every_rank_count(self):
+        text = prompt()
+        self.once(text, tp_size=2)
+        self.assertEqual(self.once(text, "edited", tp_size=2)[0], 0)
+
+    def test_weights_without_a_fingerprint_are_cached(self):
+        shutil.copytree(self.root / "model", self.root / "pickled", ignore=shutil.ignore_patterns("*.safetensors"))
+        torch.save(load_file(self.root / "model/model.safetensors"), self.root / "pickled/pytorch_model.bin")
+        self.engine("pickled")
+
+    def test_unreadable_weights_need_a_name(self):
+        changes = [sglang_changes.offload_a_weight]
+        engine = self.start(weft=self.weft(), changes=changes)
+        text = prompt()
+        engine.complete(text)
+        await_that("it is counted", lambda: self.unidentified("weights") == 1)
+        engine.forget()
+        self.assertEqual([self.ask(engine, text)[0] for _ in range(2)], [0, 0])
+        engine.stop()
+        self.engine(weft=NAMED, changes=changes)
+
+
+class Upgrade(SglangFixture, unittest.TestCase):
+    model = {"layers": 3, "window": 64, "family": "mellum"}  # noqa: RUF012
+
+    def test_an_unchanged_engine_hits_what_the_release_stored_and_dummy_weights_do_not(self):
+        files = subprocess.check_output(["git", "archive", RELEASE, "connectors/weft_kv"], cwd=HERE.parents[1])
+        subprocess.run(["tar", "x", "-C", self.root], input=files, check=True)
+        shutil.copy(_native.__file__, self.root / "connectors/weft_kv")
+        old = self.engine(changes=[partial(sglang_changes.use_connector, self.root / "connectors")], tp_size=2)
+        text = prompt()
+        expected = self.ask(old, text)[1]
+        self.assertNotIn("weft: identity", old.log.read_text())
+        old.stop()
+        dummy = self.engine(load_format="dummy", tp_size=2)
+        self.assertEqual(self.ask(dummy, text)[0], 0)
+        dummy.stop()
+        new = self.engine(tp_size=2)
+        self.assertEqual(self.ask(new, text), (HIT, expected))
+        tiny_model.make(self.root / "retrained", seed=1, **self.model)
+        new.update_from_disk(self.root / "retrained")
+        self.assertEqual(self.ask(new, text)[0], 0)
+
+
+class Updates(Models, unittest.TestCase):
+    def test_pages_follow_the_weights(self):
+        for split in ({}, {"tp_size": 2}, {"pp_size": 2}):
+            with self.subTest(**split):
+                text = prompt()
+                edited = self.once(text, "edited", **split)[1]
+                engine = self.engine(**split)
+                cached, first = self.ask(engine, text)
+                self.assertEqual(cached, 0)
+                engine.update_from_disk(self.root / "retrained")
+                cached, second = self.ask(engine, text)
+                self.assertEqual(cached, 0)
+                self.assertNotEqual(first, second)
+                self.assertEqual(self.ask(engine, text), (HIT, second))
+                (engine.update_from_disk if split else engine.update_from_tensors)(self.root / "edited")
+                self.assertEqual(self.ask(engine, text), (HIT, edited), "shared with an engine that started with them")
+                engine.stop()
+
+    def test_a_flush_reveals_weights_that_were_written_directly(self):
+        engine = self.engine(changes=[partial(sglang_changes.train_in_place, self.root / "train")])
+        text = prompt()
+        self.ask(engine, text)
+        engine.complete(text)
+        (self.root / "train").touch()
+        engine.forget()
+        self.assertEqual([self.ask(engine, text)[0] for _ in range(2)], [0, HIT])
+
+    def test_nothing_is_stored_on_top_of_a_stale_cache(self):
+        engine = self.engine()
+        text = prompt()
+        engine.complete(text[: 3 * PAGE + 1])
+        engine.update_from_disk(self.root / "retrained", flush=False)
+        before = self.unidentified("stale_cache")
+        self.assertEqual(self.ask(engine, text)[0], 3 * PAGE, "from SGLang's own cache")
+        cached, expected = self.ask(engine, text)
+        self.assertEqual(cached, 0)
+        self.assertEqual(self.ask(engine, text), (HIT, expected))
+        await_that("it is counted", lambda: self.unidentified("stale_cache") == before + 1)
+
+    def test_clearing_forgets_pages_and_a_revision_file_shares_later_ones(self):
+        file = self.root / "revision"
+        text = prompt()
+        for shared in (0, HIT):
+            file.write_text("")
+            engine = self.engine(weft={"revision_file": str(file)}, tp_size=2)
+            self.ask(engine, text)
+            engine.clear()
+            self.assertEqual([self.ask(engine, text)[0] for _ in range(2)], [0, HIT])
+            file.write_text("step-1")
+            engine.clear()
+            self.assertEqual(self.ask(engine, text)[0], shared)
+            engine.stop()
+
+    def test_a_running_engine_attaches_and_waits_for_a_flush(self):
+        text = prompt()
+        expected = self.once(text)[1]
+        engine = self.start(weft={})
+        for _ in range(2):
+            engine.complete(prompt())
+            before = self.unidentified("stale_cache")
+            engine.attach_weft(self.weft())
+            self.assertEqual(self.ask(engine, text), (0, expected))
+            await_that("it is counted", lambda before=before: self.unidentified("stale_cache") == before + 1)
+            self.await_cache(engine)
+            self.assertEqual(self.ask(engine, text), (HIT, expected))
+            engine.detach_weft()
+
+
+class Verification(Models, unittest.TestCase):
+    def test_it_alone_finds_pages_of_other_engines(self):
+        blind = {"changes": [sglang_changes.ignore_identity]}
+        for model, settings, split in (
+            ("model", {"load_format": "dummy"}, {}),
+            ("retrained", {}, {}),
+            ("rotated", {}, {}),
+            ("edited", {}, {"tp_size": 2}),
+        ):
+            with self.subTest(model):
+                text = prompt()
+                self.once(text, model, weft=NAMED, **blind, **settings, **split)
+                engine = self.engine(weft=NAMED | {"verify_share": 1}, **blind, **split)
+                before = self.verifications("mismatch")
+                self.assertEqual(self.ask(engine, text)[0], 0)
+                self.assertIn("stored KV deviates", engine.log.read_text())
+                await_that("it is counted", lambda before=before: self.verifications("mismatch") > before)
+                engine.stop()
+
+    def test_wrong_answers_end_with_the_first_verification(self):
+        text = prompt()
+        engine = self.engine(changes=[sglang_changes.ignore_identity])
+        self.ask(engine, text)
+        engine.update_from_disk(self.root / "retrained")
+        answers = [self.ask(engine, text) for _ in range(9)]
+        self.assertEqual([cached for cached, _ in answers], [HIT] * 6 + [HIT - PAGE, 0, 0])
+        self.assertNotEqual(answers[0][1], answers[-1][1])
+
+    def test_a_thousand_honest_pages_raise_no_alarm(self):
+        one = self.engine(weft={"model": "honest"})
+        texts = [prompt(39 * PAGE + 25) for _ in range(25)]
+        # The end of each is computed token by token.
+        texts = [text + self.ask(one, text, tokens=8)[1] for text in texts]
+        one.stop()
+        two = self.engine(weft={"model": "honest", "verify_share": 1}, chunked_prefill_size=7 * PAGE)
+        verified = partial(self.cluster.metric, 1, "weft_node_verified_tokens_total")
+        before = verified()
+        for text in texts:
+            self.ask(two, text, tokens=1)
+        self.assertNotIn("stored KV deviates", two.log.read_text())
+        await_that("all are compared", lambda: verified() - before >= 1000 * PAGE)
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)
