@@ -22,7 +22,7 @@ use s3s_fs::FileSystem;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use weft_cluster_tests::{Running, await_that, engine, fill, first_wrong, metric, prompt, weft};
-use weft_node_client::{LoadSource, NodeClient};
+use weft_node_client::{Identity, IdentityReport, LoadSource, NodeClient};
 
 const BLOCKS: usize = 16;
 const BLOCK_BYTES: usize = 40_000;
@@ -80,6 +80,16 @@ impl Node {
         // The socket's file is there before the node listens on it.
         await_that("the node listens", || Ok(UnixStream::connect(&socket).ok())).unwrap();
         NodeClient::attach(engine(socket, BLOCK_BYTES as u64)).await.unwrap()
+    }
+
+    /// Whether an engine with this digest inherits the blocks of engines without an identity.
+    async fn inherits(&self, digest: &str) -> Option<bool> {
+        let report = Arc::<IdentityReport>::default();
+        report.identify(Identity { digest: digest.to_owned(), settings: [].into(), may_inherit: true });
+        self.await_blocks();
+        let config = engine(self.folder.join("node.sock"), BLOCK_BYTES as u64);
+        NodeClient::attach_as(config, None, Arc::clone(&report)).await.unwrap();
+        report.inherits()
     }
 
     fn metric(&self, series: &str) -> u64 {
@@ -269,4 +279,14 @@ async fn only_nodes_with_the_same_key_read_encrypted_blocks() {
     third.await_blocks();
     assert_eq!(third.load(LONG).await, 0);
     assert!(third.metric("weft_node_object_blocks_total{outcome=\"locked\"}") > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_identity_inherits_the_blocks_in_s3() {
+    let folder = TempDir::new().unwrap();
+    let bucket = s3(&folder.path().join("s3"), Arc::default()).await;
+    store(folder.path(), &bucket).await;
+    assert_eq!(Node::start(folder.path(), "second", &bucket).inherits("a").await, Some(true));
+    let third = Node::start(folder.path(), "third", &bucket);
+    assert_eq!([third.inherits("b").await, third.inherits("a").await], [Some(false), Some(true)]);
 }
