@@ -5,6 +5,9 @@ from os import PathLike
 
 __version__: str
 
+def checksum_of(buffer: Buffer) -> str:
+    """Return the checksum of a contiguous buffer, in hexadecimal digits."""
+
 def log_to_stderr(level: str) -> None:
     """Write the client's log to stderr, from ``level`` up. Only the first call has an effect."""
 

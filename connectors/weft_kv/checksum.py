@@ -1,8 +1,8 @@
 """A checksum of every byte of loaded tensors, computed on the device that has them.
 
-Each row of 32-bit words is multiplied by fixed random keys of 64 bits and summed, and the sums are hashed. A change of a row goes
-unnoticed with a probability of at most 2^-32. Integer sums are exact, so that all devices get the same result. The checksum
-guards against accidents, not against someone who crafts weights.
+Host memory has the checksum of weft's blocks. On a GPU, each row of 32-bit words is multiplied by fixed random keys of 64 bits
+and summed: a change of a row goes unnoticed with a probability of at most 2^-32, and integer sums are the same on all GPUs.
+Both guard against accidents, not against someone who crafts weights.
 """
 
 from __future__ import annotations
@@ -14,13 +14,12 @@ from typing import Final
 
 import torch
 
+from weft_kv._native import checksum_of
+
 ROW_WORDS: Final = 1 << 14
 """Words that make one sum."""
 
 ROW_BYTES: Final = 4 * ROW_WORDS
-
-CPU_ROWS: Final = 4
-"""Rows that a CPU sums at a time: their products stay in its cache."""
 
 GPU_ROWS: Final = 64
 """Rows that a GPU sums at a time. Their products take 8 MiB of its memory, which the engine has nearly filled."""
@@ -31,8 +30,8 @@ def of_tensors(tensors: Iterable[tuple[str, torch.Tensor]]) -> str:
     digest = hashlib.sha256()
     for name, tensor in tensors:
         digest.update(f"{name} {tensor.dtype} {tuple(tensor.shape)} {tensor.stride()}".encode())
-        if sums := [part for run in _runs(tensor) for part in _sums(run)]:
-            digest.update(torch.cat(sums).cpu().numpy())
+        for run in _runs(tensor):
+            digest.update(_on_host(run) if run.is_cpu else _on_device(run))
     return digest.hexdigest()[:32]
 
 
@@ -53,13 +52,17 @@ def _runs(tensor: torch.Tensor) -> Iterator[torch.Tensor]:
         yield from _runs(half)
 
 
-def _sums(run: torch.Tensor) -> Iterator[torch.Tensor]:
-    keys = _keys(run.device)
-    rows = CPU_ROWS if run.is_cpu else GPU_ROWS
-    for part in run.split(rows * ROW_BYTES):
+def _on_host(run: torch.Tensor) -> bytes:
+    return checksum_of(run.numpy()).encode()
+
+
+def _on_device(run: torch.Tensor) -> bytes:
+    sums = []
+    for part in run.split(GPU_ROWS * ROW_BYTES):
         is_aligned = len(part) % ROW_BYTES == 0 and part.storage_offset() % 4 == 0
         whole = part if is_aligned else torch.cat([part, part.new_zeros(-len(part) % ROW_BYTES)])
-        yield whole.view(torch.int32).view(-1, ROW_WORDS).long().mul_(keys).sum(1)
+        sums.append(whole.view(torch.int32).view(-1, ROW_WORDS).long().mul_(_keys(run.device)).sum(1))
+    return bytes(torch.cat(sums).cpu().numpy())
 
 
 @cache

@@ -17,6 +17,7 @@
 
 mod attachment;
 mod buffer;
+mod checksum;
 mod client;
 mod contract;
 mod gpu;
@@ -35,6 +36,8 @@ use pyo3::prelude::*;
 mod _native {
     use pyo3::prelude::*;
 
+    #[pymodule_export]
+    use crate::checksum::checksum_of;
     #[pymodule_export]
     use crate::client::{Client, Stored};
     #[pymodule_export]
