@@ -4,6 +4,7 @@ Formats: wheel 1.0, core metadata 2.4, and the platform tags of PEP 600.
 """
 
 import base64
+import configparser
 import hashlib
 import platform
 import shutil
@@ -75,4 +76,8 @@ def describe(release: Release, work: Path) -> str:
     info.mkdir(parents=True, exist_ok=True)
     header = "".join(f"{name}: {value}\n" for name, value in fields)
     (info / "METADATA").write_text(f"{header}\n{(SOURCE / 'README.md').read_text()}")
+    entry_points = configparser.ConfigParser()
+    entry_points.read_dict(project["entry-points"])
+    with (info / "entry_points.txt").open("w") as file:
+        entry_points.write(file)
     return info.name

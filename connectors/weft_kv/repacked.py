@@ -1,0 +1,49 @@
+"""Takes the checksum of weights which a kernel of vLLM takes out of the model.
+
+Some kernels repack a layer's weights into memory of their own, and leave an empty parameter: those for CPUs, and some for
+quantised experts. A connector is created too late to see such weights.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import weakref
+from collections.abc import Callable
+from typing import Any, Final
+
+import torch
+
+from weft_kv import checksum
+
+HOOK: Final = "process_weights_after_loading"
+"""The method in which vLLM's quantisation methods repack a layer."""
+
+CHECKSUMS: Final[weakref.WeakKeyDictionary[torch.nn.Module, dict[str, str]]] = weakref.WeakKeyDictionary()
+"""For each layer whose repacking was observed, the checksums of the matrices that left it."""
+
+
+@functools.cache
+def observe(method: type) -> None:
+    """Observe a quantisation method. If that fails for a layer, it is missing in ``CHECKSUMS``."""
+    repack: Callable[..., object] = getattr(method, HOOK)
+
+    @functools.wraps(repack)
+    def observed(self: object, *args: Any, **kwargs: Any) -> object:  # noqa: ANN401 - as vLLM calls it
+        layer = next((one for one in (*args, *kwargs.values()) if isinstance(one, torch.nn.Module)), None)
+        before = None
+        with contextlib.suppress(Exception):
+            earlier = CHECKSUMS.pop(layer, {})
+            before = _matrices(layer)
+        result = repack(self, *args, **kwargs)
+        if before is not None:
+            with contextlib.suppress(Exception):
+                gone = before.keys() - _matrices(layer).keys()
+                CHECKSUMS[layer] = earlier | {name: checksum.of_tensors([(name, before[name])]) for name in gone}
+        return result
+
+    setattr(method, HOOK, observed)
+
+
+def _matrices(layer: torch.nn.Module) -> dict[str, torch.Tensor]:
+    return {name: one.data for name, one in layer.named_parameters(recurse=False) if one.dim() > 1 and one.numel()}
