@@ -61,9 +61,9 @@ class Fingerprint(unittest.TestCase):
         os.utime(self.root / "one" / "model.safetensors", ns=(1, 1))
         self.assertNotEqual(fingerprint.of_folder(folder), self.digest)
 
-    def test_the_error_for_an_invalid_model_says_what_to_do(self):
+    def test_the_error_for_an_invalid_model_says_what_is_wrong(self):
         (self.root / "none").mkdir()
-        with self.assertRaisesRegex(fingerprint.FingerprintError, "set 'revision'"):
+        with self.assertRaisesRegex(fingerprint.FingerprintError, "no .*safetensors"):
             fingerprint.of_folder(str(self.root / "none"))
         for junk in (b"", b"\xff" * 8, struct.pack("<Q", 2) + b"[]", struct.pack("<Q", 9) + b'{"a": {}}'):
             (self.root / "none" / "model.safetensors").write_bytes(junk)

@@ -11,11 +11,14 @@ from typing import Final
 
 import torch
 
-TOLERANCE: Final = 0.2
-"""For numbers of 16 bits or more."""
+TOLERANCE: Final = 0.25
+"""For numbers of 16 bits or more: five times the largest honest deviation that was measured."""
 
 QUANTISED_TOLERANCE: Final = 0.6
-"""For quantised weights or KV, where the smallest difference can round a number to the next of few values."""
+"""For quantised weights or KV, where the smallest difference can round a number to the next of few values.
+
+It is the middle, by ratio, between ``TOLERANCE`` and unrelated numbers.
+"""
 
 
 def tolerance(dtype: torch.dtype, *, quantised: bool) -> float:

@@ -1,9 +1,8 @@
-"""A digest of a model's weights that takes milliseconds, not minutes.
+"""A name for a model's files that takes milliseconds, not minutes: the revision in an engine's contract.
 
 It covers the model's configuration and, of every tensor in every safetensors file, the name, type, shape, offsets and three
-samples of its bytes. Training changes whole tensors, so that two checkpoints differ in the samples. The digest guards against
-accidents (the wrong checkpoint under the right name), not against edits of single weights: set the revision of such a model by
-hand.
+samples of its bytes. It selects the node's memory and what earlier releases have stored, so it must not change. Which engines
+share blocks is decided by ``weft_kv.revision``.
 """
 
 from __future__ import annotations
@@ -11,41 +10,33 @@ from __future__ import annotations
 import hashlib
 import json
 import struct
-from functools import lru_cache
 from pathlib import Path
 from typing import BinaryIO
 
 SAMPLE_BYTES = 1024
 """Size of the samples at the beginning, the middle and the end of each tensor."""
 
-FOLDERS_MAX = 256
-"""Maximum number of models and adapters whose digests are cached."""
+UNNAMED = "unnamed"
+"""Stands for the digest of weights that are in no safetensors files."""
 
 HEADER_BYTES_MAX = 100 << 20
 """Limit of the safetensors format."""
 
 
 class FingerprintError(Exception):
-    """There is no digest; the message says what to do."""
+    """There is no digest."""
 
 
 def of_folder(folder: str) -> str:
     """Digest of the weights in a folder, as 32 hexadecimal digits. It does not depend on the folder's name."""
     files = sorted(Path(folder).glob("*.safetensors"))
     if not files:
-        message = f"no *.safetensors in '{folder}': set 'revision' to a digest of the weights"
+        message = f"no *.safetensors in '{folder}'"
         raise FingerprintError(message)
     # This file has the scale of an adapter, which is not among the tensors.
     files += sorted(Path(folder).glob("adapter_config.json"))
-    stats = [(path, path.stat()) for path in files]
-    return _of_files(tuple((str(path), stat.st_size, stat.st_mtime_ns) for path, stat in stats))
-
-
-@lru_cache(maxsize=FOLDERS_MAX)
-def _of_files(files: tuple[tuple[str, int, int], ...]) -> str:
-    """Digest of files. Sizes and times are arguments so that replaced files are read again."""
     digest = hashlib.sha256(b"weft weights 1")
-    for path in (Path(name) for name, _, _ in files):
+    for path in files:
         if path.suffix == ".json":
             digest.update(path.read_bytes())
         else:
@@ -72,7 +63,7 @@ def folder_of(name: str, revision: str | None = None) -> str:
 
         return str(snapshot_download(name, revision=revision, local_files_only=True))
     except Exception as error:
-        message = f"cannot find the weights of '{name}' ({error}): set 'revision' to a digest of the weights"
+        message = f"cannot find the weights of '{name}' ({error})"
         raise FingerprintError(message) from error
 
 
@@ -97,5 +88,5 @@ def _safetensors(digest: hashlib._Hash, file: BinaryIO, path: Path) -> None:
                 file.seek(data + at)
                 digest.update(file.read(min(SAMPLE_BYTES, end - at)))
     except (ValueError, KeyError, TypeError, AttributeError, OSError, struct.error) as error:
-        message = f"'{path}' is not a safetensors file ({error}): set 'revision' to a digest of the weights"
+        message = f"'{path}' is not a safetensors file ({error})"
         raise FingerprintError(message) from error

@@ -50,6 +50,8 @@ class CopyingWorker(OffloadingWorker):
     def wait(self, job_ids):
         pass
 
+    make_compute_wait = wait
+
     def shutdown(self):
         self._device = self._host = None
         self._region.cleanup()

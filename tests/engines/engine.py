@@ -87,7 +87,7 @@ def spoil_a_byte(worker, rank: int) -> None:
 
     def spoilt(self, lookup, order, ready):
         # Layers only read as far back as their window; the last layer reads everything.
-        return load(self, Spoilt(lookup, self._shape.ratio * self._shape.page_bytes), order, ready)
+        return load(self, Spoilt(lookup, self.plan.slots[0][None][-1].size), order, ready)
 
     Pages.load = spoilt
 
@@ -97,7 +97,8 @@ def load_less(worker, rank: int | None) -> None:
     from weft_kv.vllm.pages import Pages  # noqa: PLC0415
 
     def less(self, lookup, order, ready):
-        return Pages.sound(self, lookup, replace(order, tables=[table[:-1] for table in order.tables]), ready)
+        tables = {group: table[: -len(table) // len(order.hashes)] for group, table in order.tables.items()}
+        return Pages.sound(self, lookup, replace(order, hashes=order.hashes[:-1], tables=tables), ready)
 
     Pages.sound = getattr(Pages, "sound", Pages.load)
     Pages.load = less if worker.rank == rank else Pages.sound
@@ -107,11 +108,11 @@ def blank(llm: LLM, table: int) -> None:
     """Replaces everything that weft's tier loads for this block table by zeros from now on."""
     from vllm.v1.kv_offload.base import get_offload_group_idx  # noqa: PLC0415
 
-    rows = tier(llm)._rows  # noqa: SLF001
+    rows = tier(llm)._attachment.rows  # noqa: SLF001
 
-    def load(keys, chunks):
-        done = type(rows).load(rows, keys, chunks)
-        rows._view[[chunk for key, chunk in zip(done, chunks, strict=False) if get_offload_group_idx(key) == table]] = 0  # noqa: SLF001
+    def load(chunks, job, hashes):
+        done = type(rows).load(rows, chunks, job, hashes)
+        rows._view[[row for key, row in zip(job.keys, job.chunk_ids, strict=True) if get_offload_group_idx(key) == table]] = 0  # noqa: SLF001
         return done
 
     rows.load = load
@@ -210,8 +211,7 @@ def counts(llm: LLM) -> dict:
         done = sum((Counter(counts) for counts, _ in ranks), Counter())
         attached = connector.attached and all(attached for _, attached in ranks)
     else:
-        done, rows = tier(llm).counts, tier(llm)._rows  # noqa: SLF001
-        attached = rows is not None and rows.client.attached
+        done, attached = tier(llm).counts, tier(llm).attached
     return dict(done) | {"tables": len(scheduler.kv_cache_config.kv_cache_groups), "attached": attached}
 
 

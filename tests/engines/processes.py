@@ -92,8 +92,8 @@ class Cluster:
         return str(self.state / f"data/node-{node}/socket/engine.sock")
 
     def engine(self, node: int | None, name: str) -> dict:
-        """Settings with which an engine attaches to a node. Its URL is never called."""
-        return {"socket": self.socket(node), "endpoint": name, "url": "http://127.0.0.1:1", "model": "tiny"}
+        """Settings with which an engine attaches to a node. Its URL is never called, and it loads whole hits."""
+        return {"socket": self.socket(node), "endpoint": name, "url": "http://127.0.0.1:1", "model": "tiny", "verify_share": 0}
 
     def signal(self, node: int, what: signal.Signals) -> None:
         """Sends a signal to a node daemon."""

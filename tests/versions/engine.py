@@ -5,12 +5,15 @@ Instead of keys and values, a token's place in the KV cache has the number of th
 tokens up to it. So each step can check everything that a model would read.
 """
 
+import copy
+import inspect
 import json
 import os
 import time
 import zlib
 from collections import Counter
 from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
 
 os.environ |= {"VLLM_ENABLE_V1_MULTIPROCESSING": "0", "VLLM_NO_USAGE_STATS": "1"}
@@ -40,7 +43,7 @@ CONFIG = {
     "model_type": "llama",
     "hidden_size": HEADS * HEAD,
     "intermediate_size": 8,
-    "num_attention_heads": HEADS,
+    "num_attention_heads": 2 * HEADS,
     "num_key_value_heads": HEADS,
     "head_dim": HEAD,
     "num_hidden_layers": len(NAMES),
@@ -78,11 +81,18 @@ def layers(window: int) -> dict:
     }
 
 
+def connect(config, declared, caches):
+    """Return the part of vLLM's worker that calls the connector. From 0.36 on, it takes further arguments."""
+    known = {"vllm_config": config, "kv_cache_config": declared, "kv_caches_dict": caches}
+    return get_kv_connector(*map(known.get, inspect.signature(get_kv_connector).parameters))
+
+
 class Worker:
     """Stands for vLLM's worker: does what the engine core asks of it, and has a KV cache."""
 
     def __init__(self, config, window: int) -> None:
-        self.config, self.window = config, window
+        self.vllm_config = self.config = config
+        self.window = window
         self.weights = 0
         """Number of the weights."""
         self.read: Counter[str] = Counter()
@@ -90,6 +100,9 @@ class Worker:
         self.sums: dict[str, list[int]] = {}
         """Checksums of the tokens of each request."""
         self.core = None
+
+    def get_model(self) -> torch.nn.Module:
+        return torch.nn.ParameterList([torch.tensor(float(self.weights))])
 
     def get_kv_cache_spec(self):
         return layers(self.window)
@@ -105,10 +118,13 @@ class Worker:
     def determine_available_memory(self) -> int:
         return 64 << 20
 
+    def allocate(self, declared) -> dict:
+        shape = (declared.num_blocks, HEADS, BLOCK, 2 * HEAD)
+        return {name: torch.zeros(shape) for tensor in declared.kv_cache_tensors for name in tensor.layers}
+
     def initialize_from_config(self, caches) -> None:
-        (caches,) = caches
-        shape = (caches.num_blocks, HEADS, BLOCK, 2 * HEAD)
-        self.caches = {name: torch.zeros(shape) for tensor in caches.kv_cache_tensors for name in tensor.layers}
+        caches = caches[self.config.parallel_config.rank]
+        self.caches = self.allocate(caches)
         self.groups = [list(group.layer_names) for group in caches.kv_cache_groups]
         self.windowed = set(NAMES[:-1]) if self.window else set()
         if self.config.kv_transfer_config is not None:
@@ -116,7 +132,7 @@ class Worker:
             kv_transfer_state._KV_CONNECTOR_AGENT = agent  # noqa: SLF001 - several engines share this process
         else:
             kv_transfer_state._KV_CONNECTOR_AGENT = None  # noqa: SLF001
-        self.connector = get_kv_connector(self.config, self.caches)
+        self.connector = connect(self.config, caches, self.caches)
 
     def compile_or_warm_up_model(self):
         from vllm.v1.worker.worker_base import CompilationTimes  # noqa: PLC0415
@@ -201,30 +217,33 @@ class Worker:
 OLD_OUTPUT = "req_id_to_index" in {field.name for field in ModelRunnerOutput.__dataclass_fields__.values() if field.init}
 
 
+def ready(answer, as_future):
+    future = Future()
+    future.set_result(answer)
+    return future if as_future else answer
+
+
 class InThisProcess(Executor):
-    """Passes the engine core's calls on to one worker."""
+    """Passes the engine core's calls on to its workers."""
 
     window = 0
 
     def _init_executor(self) -> None:
-        self.worker = Worker(self.vllm_config, self.window)
+        self.workers = [Worker(self.vllm_config, self.window)]
 
     def collective_rpc(self, method, _timeout=None, args=(), kwargs=None, *, non_block=False, **_):
-        call = getattr(self.worker, method) if isinstance(method, str) else lambda *a, **k: method(self.worker, *a, **k)
-        answer = [call(*args, **(kwargs or {}))]
-        if not non_block:
-            return answer
-        future = Future()
-        future.set_result(answer)
-        return future
+        calls = [getattr(worker, method) if isinstance(method, str) else partial(method, worker) for worker in self.workers]
+        return ready([call(*args, **(kwargs or {})) for call in calls], non_block)
 
     def execute_model(self, scheduler_output, *, non_block=False):
-        output = self.worker.execute_model(scheduler_output)
-        if not non_block:
-            return output
-        future = Future()
-        future.set_result(output)
-        return future
+        # Copies, as between processes: the aggregator changes them, and vLLM's empty output is a constant.
+        outputs = [copy.copy(worker.execute_model(scheduler_output)) for worker in self.workers]
+        self.output = self.kv_output_aggregator.aggregate(outputs) if len(outputs) > 1 else outputs[0]
+        return ready(self.output, non_block)
+
+    def sample_tokens(self, *_, non_block=False):
+        """With pipeline parallelism, the engine core takes a step's output from here."""
+        return ready(self.output, non_block)
 
     def check_health(self) -> None:
         pass
@@ -233,27 +252,27 @@ class InThisProcess(Executor):
 class Engine:
     """An engine core, and the requests that it has answered."""
 
-    def __init__(self, model: Path, transfer: dict | None = None, window: int = 0, **settings) -> None:
+    def __init__(self, model: Path, transfer: dict | None = None, window: int = 0, executor=None, **settings) -> None:
         args = EngineArgs(
             model=str(model),
             skip_tokenizer_init=True,
             load_format="dummy",
-            block_size=BLOCK,
-            max_model_len=1024,
             enforce_eager=True,
             async_scheduling=False,
-            num_gpu_blocks_override=256,
             kv_transfer_config=transfer,
-            **settings,
+            **{"block_size": BLOCK, "max_model_len": 1024, "num_gpu_blocks_override": 256} | settings,
         )
         config = args.create_engine_config()
-        executor = type("Executor", (InThisProcess,), {"window": window})
+        executor = executor or type("Executor", (InThisProcess,), {"window": window})
         self.core = EngineCore(config, executor, False)  # noqa: FBT003 - its name changes
-        self.worker = self.core.model_executor.worker
-        self.worker.core = self.core
+        self.workers = self.core.model_executor.workers
+        self.worker = self.workers[0]
+        for worker in self.workers:
+            worker.core = self.core
         self.answers: dict[str, list[int]] = {}
         self.cached: dict[str, int] = {}
         self.count = 0
+        self.is_stopped = False
 
     def add(self, prompt: list[int], tokens: int = 4, cache_salt: str | None = None, **sampling) -> str:
         """Add a request. Returns its name."""
@@ -279,8 +298,10 @@ class Engine:
 
     def finish(self) -> None:
         """Run until nothing is left to do, not even a save."""
-        while self.core.scheduler.has_requests():
+        while self.core.scheduler.has_requests() or self.core.batch_queue:
             self.step()
 
     def stop(self) -> None:
-        self.core.shutdown()
+        if not self.is_stopped:
+            self.is_stopped = True
+            self.core.shutdown()

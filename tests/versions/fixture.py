@@ -35,6 +35,6 @@ class Fixture(unittest.TestCase):
         """Answer a prompt. Returns how many of its tokens were cached, after a check of everything that was read."""
         name = engine.add(prompt, **more)
         engine.finish()
-        self.assertEqual(engine.worker.read["wrong"], 0)
+        self.assertEqual(sum(worker.read["wrong"] for worker in engine.workers), 0)
         self.assertEqual(len(engine.answers[name]), 4)
         return engine.cached[name]

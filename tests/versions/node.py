@@ -25,13 +25,13 @@ def await_that(what: str, probe):
 class Node:
     """Runs `weft node` on an address that the system finds free."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, memory: str = "64MiB") -> None:
         self.folder = folder
         folder.mkdir(parents=True)
         self.socket, self.log = folder / "engine" / "node.sock", folder / "log"
         settings = {
             "name": "n1",
-            "host_memory": "64MiB",
+            "host_memory": memory,
             "admin": "127.0.0.1:0",
             "socket": self.socket,
             "state_dir": folder / "state",
@@ -43,15 +43,16 @@ class Node:
 
     def settings(self, name: str) -> dict:
         """Return weft's settings for an engine."""
-        return {"socket": str(self.socket), "endpoint": name, "url": "http://127.0.0.1:1", "model": "tiny", "revision": "first"}
+        place = {"socket": str(self.socket), "endpoint": name, "url": "http://127.0.0.1:1"}
+        return place | {"model": "tiny", "revision": "first", "verify_share": 0}
 
-    def tier(self, name: str) -> dict:
+    def tier(self, name: str, **more) -> dict:
         """Return settings of vLLM with its own offloading, and weft as a tier below it."""
         extra = {
             "spec_name": "CpuTieringSpec",
             "spec_module_path": "cpu_tiering",
             "cpu_bytes_to_use": 4 << 20,
-            "secondary_tiers": [{"type": "WeftTier", "module_path": "weft_kv.vllm.tier", **self.settings(name)}],
+            "secondary_tiers": [{"type": "WeftTier", "module_path": "weft_kv.vllm.tier", **self.settings(name) | more}],
         }
         return {"kv_connector": "OffloadingConnector", "kv_role": "kv_both", "kv_connector_extra_config": extra}
 

@@ -30,6 +30,11 @@ class Connector(Fixture):
         self.assertEqual(self.cached(two, PROMPT, skip_reading_prefix_cache=True), 0)
         self.assertEqual(self.cached(two, PROMPT[:200]), 192 // BLOCK * BLOCK)
 
+    def test_requests_without_a_salt_can_be_ignored(self):
+        one, two = self.engine("one", require_salt=True), self.engine("two")
+        for salt, loaded in ((None, 0), ("s", LOADED)):
+            self.assertEqual([self.cached(engine, PROMPT, cache_salt=salt) for engine in (one, two)], [0, loaded])
+
     def test_an_engine_sleeps_and_wakes(self):
         one = self.engine("one")
         self.cached(one, PROMPT)

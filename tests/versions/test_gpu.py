@@ -3,7 +3,6 @@
 The stand-in copies nothing before somebody waits for it, and the engine checks all that it reads.
 """
 
-import copy
 import ctypes
 import unittest
 from types import SimpleNamespace
@@ -11,17 +10,20 @@ from unittest import mock
 
 import torch
 from vllm.config import KVTransferConfig
-from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
-from weft_kv.vllm import device, pages
+from vllm.v1.attention.backend import AttentionBackend
+from weft_kv import plugin, staging
+from weft_kv.vllm import device, layers, pages
 from weft_kv.vllm.pages import Pages
 from weft_kv.vllm.streams import Streams
 
-from engine import Worker
+from engine import BLOCK, NAMES, Worker
 from fixture import Fixture
 from test_connector import LOADED, PROMPT
 
 CUDA = ctypes.CDLL("libcuda.so.1")
 CONTEXT, STREAM = ctypes.c_void_p(), ctypes.c_void_p()
+ADOPTED: list[torch.UntypedStorage] = []
+"""Never freed: the stand-in would take whatever is mapped there next for memory of the device."""
 PINNED: list[torch.Tensor] = []
 """Host memory that the device reads and writes directly."""
 COPIES: list[tuple[torch.Tensor, torch.Tensor]] = []
@@ -36,7 +38,9 @@ def call(name: str, *arguments) -> None:
 
 
 def adopt(tensor: torch.Tensor) -> torch.Tensor:
-    CUDA.weft_stand_in_adopt(ctypes.c_size_t(tensor.data_ptr()), ctypes.c_size_t(tensor.nbytes))
+    memory = tensor.untyped_storage()
+    ADOPTED.append(memory)
+    CUDA.weft_stand_in_adopt(ctypes.c_size_t(memory.data_ptr()), ctypes.c_size_t(memory.nbytes()))
     return tensor
 
 
@@ -69,9 +73,6 @@ class StandIn(Streams):
 
     number = 0
 
-    def memory(self, *shape: int) -> torch.Tensor:
-        return adopt(super().memory(*shape))
-
     def host_memory(self, *shape: int) -> torch.Tensor:
         PINNED.append(torch.zeros(shape, dtype=torch.uint8))
         return PINNED[-1]
@@ -96,15 +97,38 @@ class StandIn(Streams):
             event.synchronize()
 
 
+def use_stand_in(test: unittest.TestCase) -> None:
+    """Have the engines of a test take the stand-in for their device."""
+    test.enterContext(mock.patch.object(pages, "Streams", StandIn))
+    test.enterContext(mock.patch.object(layers, "in_order", lambda cache, count, **more: in_order(adopt(cache), count, **more)))
+    test.enterContext(mock.patch.object(staging, "take", lambda _: adopt(torch.empty((2, 64 << 20), dtype=torch.uint8))))
+
+
 class OnGpu(Fixture):
     def setUp(self):
         super().setUp()
-        for what in (
-            mock.patch.object(pages, "Streams", StandIn),
-            mock.patch.object(pages, "in_order", lambda cache, count, **more: in_order(adopt(cache), count, **more)),
-        ):
-            what.start()
-            self.addCleanup(what.stop)
+        use_stand_in(self)
+
+    def test_no_buffer_is_taken_on_a_device_that_vllm_has_filled(self):
+        with mock.patch.object(staging, "take", return_value=None), self.assertLogs("vllm.weft") as logs:
+            one, two = self.engine("one"), self.engine("two")
+            self.assertEqual([self.cached(engine, PROMPT) for engine in (one, two)], [0, LOADED])
+        self.assertIn("no buffer on the GPU", str(logs.output))
+
+    def test_the_plugin_reserves_the_buffers_while_the_model_is_built(self):
+        weft = self.node.engine("one", staging_bytes=4096)
+        several = {"kv_connector": "MultiConnector", "kv_role": "kv_both", "kv_connector_extra_config": {"connectors": [weft]}}
+        plugin.install()
+        for transfer, sizes in ((weft, [4096]), (several, [4096]), (self.node.tier("one"), []), (None, [])):
+            layer = torch.nn.Module()
+            layer.quant_method = type("Method", (), {"process_weights_after_loading": lambda *_: None})()
+            config = SimpleNamespace(kv_transfer_config=transfer and KVTransferConfig(**transfer))
+            with (
+                mock.patch("vllm.config.get_current_vllm_config_or_none", return_value=config),
+                mock.patch.object(staging, "reserve") as reserve,
+            ):
+                layer.weight = type("OnDevice", (torch.nn.Parameter,), {"is_cuda": True})(torch.zeros(2, 2))
+            self.assertEqual([call.args[1] for call in reserve.call_args_list], sizes)
 
     def test_blocks_are_copied_through_rows_on_the_device(self):
         for window in (0, 64):
@@ -178,28 +202,33 @@ class OnGpu(Fixture):
         self.assertEqual(at_load, at_begin)
 
 
-class Layout(unittest.TestCase):
-    def asked(self, *connectors: dict) -> str | None:
-        """Return the layout that connectors ask for together."""
-        (first, *more) = ({"kv_role": "kv_both", **one} for one in connectors)
-        together = {"kv_connector": "MultiConnector", "kv_role": "kv_both"}
-        together["kv_connector_extra_config"] = {"connectors": [first, *more]}
-        config = SimpleNamespace(
-            kv_transfer_config=KVTransferConfig(**(together if more else first)),
-            model_config=SimpleNamespace(use_mla=False),
-            attention_config=SimpleNamespace(hisparse_config=None),
-        )
-        asked = KVConnectorFactory.get_connector_class(config.kv_transfer_config)
-        with mock.patch("weft_kv.vllm.connector.current_platform", SimpleNamespace(is_cuda=lambda: True)):
-            return asked.get_required_kvcache_layout(copy.copy(config))
+class Layout(Fixture):
+    def chosen(self, transfer: dict, kernel_tokens: int) -> str:
+        """Return the layout of an engine whose kernels take blocks of so many tokens."""
 
-    def test_the_layers_of_a_block_are_side_by_side_unless_other_connectors_need_another_layout(self):
-        weft = {"kv_connector": "WeftConnector", "kv_connector_module_path": "weft_kv.vllm"}
-        self.assertEqual(self.asked(weft), "BLHNC")
-        self.assertEqual(self.asked(weft, {"kv_connector": "OffloadingConnector"}), "LBHNC")
+        class Backend(AttentionBackend):
+            get_supported_kernel_block_sizes = staticmethod(lambda *_: [kernel_tokens])
+
+        def layouts(worker):
+            layer = SimpleNamespace(get_attn_backend=lambda: Backend)
+            worker.config.compilation_config.static_forward_context.update(dict.fromkeys(NAMES, layer))
+            return ["LBHNC", "BLHNC"]
+
+        with (
+            mock.patch("weft_kv.vllm.layout.current_platform", SimpleNamespace(is_cuda=lambda: True)),
+            mock.patch.object(Worker, "get_supported_kv_cache_layouts", layouts),
+        ):
+            return self.start(transfer).worker.config.cache_config.kv_cache_layout
+
+    def test_the_layers_of_a_block_are_side_by_side_unless_a_kernel_splits_it_or_another_connector_may_object(self):
+        self.assertEqual(self.chosen(self.node.engine("whole"), BLOCK), "BLHNC")
+        self.assertEqual(self.chosen(self.node.engine("split"), BLOCK // 2), "LBHNC")
+        several = {"connectors": [self.node.engine("one")]}
+        together = {"kv_connector": "MultiConnector", "kv_role": "kv_both", "kv_connector_extra_config": several}
+        self.assertEqual(self.chosen(together, BLOCK), "LBHNC")
 
 
-in_order, copy_now = pages.in_order, torch.Tensor.copy_
+in_order, copy_now = layers.in_order, torch.Tensor.copy_
 
 if __name__ == "__main__":
     unittest.main(verbosity=2)

@@ -3,6 +3,7 @@
 import os
 import random
 import unittest
+from unittest import mock
 
 from vllm.v1.core.sched.interface import PauseState
 
@@ -35,7 +36,30 @@ class Weights(Fixture):
         self.assertEqual(self.cached(one, PROMPT), LOADED, "it loads its own blocks")
         self.assertEqual(self.cached(two, PROMPT), LOADED, "these weights have not changed")
         update(two, 1)
-        self.assertEqual(self.cached(two, PROMPT), 0, "without a revision, an engine only knows its own weights")
+        self.assertEqual(self.cached(two, PROMPT), LOADED, "both have the same weights again")
+
+    def test_a_cleared_cache_is_shared_again_under_the_text_of_a_file(self):
+        revision = self.folder / "revision"
+        one, two = (self.engine(name, revision_file=str(revision)) for name in ("one", "two"))
+        self.cached(one, PROMPT)
+        for text, shared in (("", 0), ("\ufeffrun-2\r\n", LOADED), ("run-2", 0)):
+            revision.write_text(text)
+            update(one, 0)
+            update(two, 0)
+            self.assertEqual([self.cached(engine, PROMPT) for engine in (one, two)], [0, shared])
+
+    def test_calls_in_every_step_do_not_have_the_weights_read_in_every_step(self):
+        one = self.engine("one")
+        with (
+            mock.patch("weft_kv.vllm.weights.BURST_SECONDS", 0),
+            mock.patch("weft_kv.vllm.weights.TIME_SHARE", 1e-9),
+            mock.patch.object(one.worker, "get_model", wraps=one.worker.get_model) as read,
+        ):
+            for _ in range(3):
+                one.core.collective_rpc("unheard_of")
+                one.core.reset_prefix_cache()
+                self.assertEqual(self.cached(one, PROMPT), 0, "nothing is loaded while the weights are in doubt")
+        self.assertEqual(read.call_count, 1)
 
     def test_a_cache_that_is_in_use_is_not_cleared(self):
         one = self.engine("one")
@@ -53,8 +77,7 @@ class Weights(Fixture):
         self.assertGreater(self.node.metric("weft_node_stored_blocks_total"), stored)
 
     def test_engines_share_blocks_of_the_same_weights_through_many_updates(self):
-        revision = self.folder / "revision"
-        engines = [self.engine(f"e{number}", revision_file=str(revision)) for number in range(ENGINES)]
+        engines = [self.engine(f"e{number}") for number in range(ENGINES)]
         alone = self.start(None)
         chance = random.Random(0)
         hits = {"together": 0, "alone": 0}
@@ -70,7 +93,6 @@ class Weights(Fixture):
             begun = [(engine, engine.add(prompts[0], 8)) for engine in engines]
             for engine, _ in begun:
                 engine.step()
-            revision.write_text(f"step-{weights}")
             for engine in (*engines, alone):
                 update(engine, weights)
                 # An update may clear the cache more than once.

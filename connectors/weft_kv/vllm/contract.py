@@ -1,211 +1,176 @@
-"""Derives the contract from vLLM's configuration, or says why weft cannot serve the engine."""
+"""Derives the plan and the contracts from the configuration and the ranks' caches, or says why weft cannot serve the engine."""
 
 from __future__ import annotations
 
-import re
-from dataclasses import dataclass
+import math
+from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from vllm.distributed.utils import get_pp_indices
+from vllm.model_executor.models.config import MODELS_CONFIG_MAP
 from vllm.platforms import current_platform
-from vllm.v1.kv_cache_interface import AttentionSpec, MLAAttentionSpec
 
-from weft_kv import fingerprint, kernels
-from weft_kv._native import Contract
-from weft_kv.vllm.versions import Group, groups, slot_order
+from weft_kv import fingerprint, kernels, tails
+from weft_kv.vllm.core import UnsupportedError
+from weft_kv.vllm.layers import host_of
+from weft_kv.vllm.names import served_names
+from weft_kv.vllm.plan import is_uniform, make_plan
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
-    from vllm.v1.kv_cache_interface import KVCacheConfig
 
     from weft_kv.settings import Settings
+    from weft_kv.vllm.groups import Group
+    from weft_kv.vllm.layers import RankCache
+    from weft_kv.vllm.plan import Plan
 
 ORDER = "vllm-2"
 """Name of the byte order in a block, which ``pages`` defines. Change it with the order: stored blocks outlive an engine."""
 
-REMEDY = "vLLM's own offloading may serve it, with weft below that: see WeftTier in docs/engines.md"
-"""Advice for caches that only vLLM itself can copy."""
+
+def derive(
+    config: VllmConfig, groups: Sequence[Group], ranks: Sequence[RankCache], settings: Settings
+) -> tuple[Plan, dict[str, dict[str, Any]]]:
+    """Return the plan, and for each host the arguments of its ``Contract``, the scheduler's first."""
+    ranks = sorted(ranks, key=lambda one: one.rank)
+    _check(config, ranks, settings)
+    # Released versions have stored such caches, with their windows in every block.
+    is_simple = is_uniform(groups, ranks) and not _has_draft(config) and not _splits_context(config)
+    whole_windows = is_simple and not settings.tails
+    plan = make_plan(groups, ranks, _copies(config, ranks), settings.block_tokens, whole_windows=whole_windows)
+    hosts = list(dict.fromkeys(rank.host for rank in ranks))
+    aliases = served_names(config)
+    common = {
+        "model": settings.model or Path(aliases[0]).name,
+        "revision": settings.revision or _revision(config),
+        "block_tokens": plan.block_tokens,
+        "aliases": aliases,
+    }
+    shape = _simple_shape(config, plan, ranks) if is_simple else _any_shape(plan)
+    contracts = {}
+    for number, host in enumerate(hosts):
+        here = [[rank.rank for rank in part] for part in plan.parts if part[0].host == host]
+        # The node of each host has other parts. `Contract::further_hosts` (types/src/contract.rs) reads this.
+        place = [f"host{number}of{len(hosts)}"] if len(hosts) > 1 else []
+        layout = _layout(config, plan, shape, place)
+        contracts[host] = common | {"layout": layout, "parts": [(plan.ranks[part[0]].slot_bytes, part) for part in here]}
+    return plan, contracts
 
 
-class UnsupportedError(Exception):
-    """Weft cannot serve an engine with this configuration; the message says what it would take."""
-
-
-@dataclass(frozen=True, slots=True)
-class Shape:
-    """How the engine's blocks make up one rank's part of a weft block."""
-
-    groups: tuple[frozenset[str], ...]
-    """Names of the layers of each kind of attention: the engine has a table of blocks for each."""
-    layers: int
-    """Layers that have a cache of their own."""
-    page_bytes: int
-    """Bytes of an engine's block in one layer."""
-    engine_tokens: int
-    """Tokens of an engine's block."""
-    ratio: int
-    """Engine blocks in a weft block."""
-    in_planes: bool = False
-    """A block has all keys first, then all values, each in an order that only the kernels know."""
-
-    @property
-    def block_tokens(self) -> int:
-        """Tokens of a weft block."""
-        return self.engine_tokens * self.ratio
-
-    @property
-    def block_bytes(self) -> int:
-        """Bytes of this rank's part of a weft block."""
-        return self.layers * self.ratio * self.page_bytes
-
-
-def derive(config: VllmConfig, caches: KVCacheConfig, settings: Settings) -> tuple[Contract, Shape]:
-    """Return the contract and the shape of this engine. Raises ``UnsupportedError`` or ``FingerprintError``."""
-    _check(config)
-    kinds = groups(caches)
-    spec = _spec(kinds)
-    if len(kinds) > 1 and config.parallel_config.pipeline_parallel_size > 1:
-        message = "several kinds of attention are not supported with pipeline parallelism yet, only with tensor parallelism"
+def _check(config: VllmConfig, ranks: Sequence[RankCache], settings: Settings) -> None:
+    if _needs_whole_prompts(config):
+        message = "this model needs its prompts whole, so vLLM cannot continue from a loaded prefix"
         raise UnsupportedError(message)
-    shape = _shape(config, kinds, spec, settings)
-    model = config.model_config
-    names = model.served_model_name
-    aliases = [names] if isinstance(names, str) else list(names or [model.model])
-    contract = Contract(
-        model=settings.model or Path(aliases[0]).name,
-        revision=settings.revision or _revision(config),
-        layout=_layout(config, spec, shape),
-        block_tokens=shape.block_tokens,
-        parts=_parts(config, spec, shape),
-        aliases=aliases,
-    )
-    return contract, shape
-
-
-def rank_of(config: VllmConfig) -> int:
-    """Return the rank of this worker in its engine."""
-    return int(config.parallel_config.rank % config.parallel_config.world_size)
-
-
-def data_rank_of(config: VllmConfig) -> int | None:
-    """Return the number of this engine among the data-parallel ranks behind its URL; ``None`` if it is the only one."""
-    parallel = config.parallel_config
-    if parallel.data_parallel_external_lb or not is_replica(config.kv_transfer_config.engine_id):
-        return None
-    return int(parallel.data_parallel_rank_local if parallel.data_parallel_hybrid_lb else parallel.data_parallel_index)
-
-
-def is_replica(engine_id: str) -> bool:
-    """Whether the engine is one of several data-parallel ranks. If the ranks are independent, only its ID shows that."""
-    return re.search(r"_dp\d+$", engine_id) is not None
-
-
-def _check(config: VllmConfig) -> None:
-    parallel = config.parallel_config
-    if parallel.prefill_context_parallel_size * parallel.decode_context_parallel_size > 1:
-        message = "context parallelism is not supported, only tensor and pipeline parallelism"
+    if [rank.rank for rank in ranks] != list(range(config.parallel_config.world_size)):
+        message = (
+            f"the scheduler reaches {len(ranks)} of {config.parallel_config.world_size} ranks: use the executor 'mp' or 'ray'"
+        )
         raise UnsupportedError(message)
-    if (backend := parallel.distributed_executor_backend) not in (None, "uni", "mp"):
-        message = f"executor backend '{backend}': it does not show which ranks are on this host; use 'mp', also with --nnodes"
-        raise UnsupportedError(message)
-    speculative = config.speculative_config
-    if speculative is not None and speculative.method != "ngram":
-        message = f"speculation by '{speculative.method}': the layers of a draft model cannot be distinguished; {REMEDY}"
+    if ranks[0].host != host_of(config, settings):
+        message = "the scheduler is not on the host of the first rank, whose node it has to ask: start vLLM on a host with GPUs"
         raise UnsupportedError(message)
 
 
-def _spec(kinds: list[Group]) -> AttentionSpec:
-    for group in kinds:
-        if not group.causal or group.spec.tokens_per_state != 1:
-            message = f"KV cache of kind {group.kind}: only causal attention, full or windowed, is supported; {REMEDY}"
-            raise UnsupportedError(message)
-    if len({(group.spec.block_size, group.spec.page_size_bytes) for group in kinds}) != 1:
-        message = f"kinds of attention whose blocks differ in tokens or bytes are not supported; {REMEDY}"
-        raise UnsupportedError(message)
-    return kinds[0].spec
-
-
-def _shape(config: VllmConfig, kinds: list[Group], spec: AttentionSpec, settings: Settings) -> Shape:
-    tokens = config.cache_config.block_size
-    ratio = settings.block_tokens // tokens if settings.block_tokens % tokens == 0 else 1
-    if any(group.window is not None and group.window < tokens * ratio for group in kinds):
-        # In a block wider than the window, the engine has freed the front before the end is computed.
-        ratio = 1
-    return Shape(
-        groups=tuple(group.layers for group in kinds),
-        layers=sum(len(group.layers) for group in kinds),
-        page_bytes=spec.page_size_bytes,
-        engine_tokens=tokens,
-        ratio=ratio,
-        in_planes=spec.num_head_slots is not None,
+def _needs_whole_prompts(config: VllmConfig) -> bool:
+    """Whether vLLM rules out hits for this model. An operator who merely turns its prefix cache off still gets weft's."""
+    model, scheduler = config.model_config, config.scheduler_config
+    if config.cache_config.enable_prefix_caching:
+        return "PrefixLM" in str(scheduler.scheduler_cls)
+    # Models whose prompts attend in both directions have a hook there, which turns off prefix caching and chunked prefill.
+    return not model.is_prefix_caching_supported or (
+        not scheduler.enable_chunked_prefill and model.architecture in MODELS_CONFIG_MAP
     )
 
 
-def _parts(config: VllmConfig, spec: AttentionSpec, shape: Shape) -> list[tuple[int, list[int]]]:
-    """Return the bytes of each part of a block, and the ranks of this host that have it.
+def _has_draft(config: VllmConfig) -> bool:
+    return config.speculative_config is not None and config.speculative_config.method != "ngram"
 
-    Each pipeline stage has some of the layers, and each of its ranks some of the heads. If there are fewer heads than ranks,
-    several ranks have the same part. With MLA, which has one head, all ranks of a stage do.
+
+def _splits_context(config: VllmConfig) -> bool:
+    parallel = config.parallel_config
+    return bool(parallel.prefill_context_parallel_size * parallel.decode_context_parallel_size > 1)
+
+
+def _copies(config: VllmConfig, ranks: Sequence[RankCache]) -> dict[int, int]:
+    """Return for each group how many consecutive ranks are certain to have the same bytes of it.
+
+    Each rank of a pipeline stage has some of the heads. If there are fewer heads than ranks, several ranks have the same one.
+    With MLA, which has one head, all do.
     """
-    parallel = config.parallel_config
-    ranks, stages = parallel.tensor_parallel_size, parallel.pipeline_parallel_size
-    begin = parallel.node_rank_within_dp * parallel.local_world_size
-    here = range(begin, begin + parallel.local_world_size)
-    heads = 1 if isinstance(spec, MLAAttentionSpec) else config.model_config.get_total_num_kv_heads()
-    alike = max(1, ranks // heads)
-    layers = [_stage_layers(config, stage) if stages > 1 else shape.layers for stage in range(stages)]
-    return [
-        (layers[first // ranks] * shape.ratio * shape.page_bytes, having)
-        for first in range(0, stages * ranks, alike)
-        if (having := [rank for rank in range(first, first + alike) if rank in here])
+    width = 1 if _splits_context(config) else config.parallel_config.tensor_parallel_size
+    layers = [layer for rank in ranks for layer in rank.layers]
+    models = [config.model_config, getattr(config.speculative_config, "draft_model_config", None)]
+    totals = {1 if model.use_mla else model.get_total_num_kv_heads() for model in models if model is not None}
+    # The model's number of heads is that of a layer only if all layers are alike.
+    is_regular = len(totals) == len({layer.heads for layer in layers if layer.heads}) == 1
+    copies: dict[int, int] = {}
+    for layer in layers:
+        shards = layer.shards or (min(totals) if is_regular and layer.heads and layer.heads[0] == 1 else width)
+        copies[layer.group] = math.gcd(copies.get(layer.group, width), max(1, width // shards))
+    return copies
+
+
+def _simple_shape(config: VllmConfig, plan: Plan, ranks: Sequence[RankCache]) -> list[str]:
+    stages = ranks[:: config.parallel_config.tensor_parallel_size]
+    counts = Counter(layer.group for rank in stages for layer in rank.layers)
+    first = min(ranks[0].layers, key=lambda layer: layer.group)
+    heads, size = first.heads or (0, 0)
+    tokens = plan.groups[0].page_tokens
+    layers = "+".join(str(counts[group]) for group in sorted(counts))
+    return [f"L{layers}", f"H{heads}", f"D{size}", f"B{tokens}", f"P{first.page_bytes // tokens}"]
+
+
+def _any_shape(plan: Plan) -> list[str]:
+    slots = [
+        [(run.layer.name, run.layer.page_bytes, run.pages.start, run.pages.stop) for run in slot]
+        for rank in plan.ranks.values()
+        for section in rank.slots
+        for slot in section.values()
     ]
+    parts = [[rank.rank for rank in part] for part in plan.parts]
+    return [f"S{fingerprint.of_text(repr((slots, parts)))[:16]}"]
 
 
-def _stage_layers(config: VllmConfig, stage: int) -> int:
-    begin, end = get_pp_indices(
-        config.model_config.get_total_num_hidden_layers(), stage, config.parallel_config.pipeline_parallel_size
-    )
-    return int(end - begin)
+def _layout(config: VllmConfig, plan: Plan, shape: list[str], place: list[str]) -> str:
+    """Describe how the bytes of a block are arranged, and what a hit needs.
 
-
-def _layout(config: VllmConfig, spec: AttentionSpec, shape: Shape) -> str:
-    """Describe everything that changes KV bytes besides model, weights and block size.
-
-    Within an engine's block, bytes are in logical order: the device's physical order does not matter, but the engine's block size
-    does. What CPU kernels write depends on the machine's instruction set.
+    Within a page, bytes are in logical order: the device's physical order does not matter, but the size of a page does. What
+    CPU kernels write depends on the machine's instruction set.
     """
     model, parallel = config.model_config, config.parallel_config
-    layers = shape.layers if parallel.pipeline_parallel_size == 1 else model.get_total_num_hidden_layers()
     parts = [
         ORDER,
         str(model.dtype).removeprefix("torch."),
         f"kv-{config.cache_config.cache_dtype}",
         f"q-{model.quantization or 'none'}",
-        f"L{layers}" if len(shape.groups) == 1 else "L" + "+".join(str(len(names)) for names in shape.groups),
-        f"H{spec.num_kv_heads}",
-        f"D{spec.head_size}",
-        f"B{shape.engine_tokens}",
-        f"P{shape.page_bytes // shape.engine_tokens}",
+        *shape,
         f"tp{parallel.tensor_parallel_size}",
         f"pp{parallel.pipeline_parallel_size}",
+        *place,
     ]
-    if parallel.nnodes_within_dp > 1:
-        # The node of each host has other parts. `Contract::further_hosts` (types/src/contract.rs) reads this.
-        parts.append(f"host{parallel.node_rank_within_dp}of{parallel.nnodes_within_dp}")
     if config.device_config.device_type == "cpu":
         parts.append(kernels.of_cpu())
-    if shape.in_planes:
+    if marks := {layer.planes for part in plan.parts for layer in part[0].layers if layer.planes is not None}:
         # Whether blocks or layers come first makes no difference within a block.
         order = str(config.cache_config.kv_cache_layout).replace("BL", "LB")
-        parts.append(f"planes-{current_platform.device_name}-{order}{slot_order(spec)}")
+        parts.append(f"planes-{current_platform.device_name}-{order}{max(marks)}")
+    if _splits_context(config):
+        parts.append(f"cp{parallel.prefill_context_parallel_size}x{parallel.decode_context_parallel_size}")
+    if plan.tails:
+        parts.append(tails.layout_of(plan.tails))
+    if config.num_prefill_lookahead_tokens:
+        parts.append(f"next{config.num_prefill_lookahead_tokens}")
     return ":".join(parts)
 
 
 def _revision(config: VllmConfig) -> str:
     model = config.model_config
-    folder = fingerprint.folder_of(model.model, model.revision)
+    try:
+        weights = fingerprint.of_folder(fingerprint.folder_of(model.model, model.revision))
+    except fingerprint.FingerprintError:
+        return fingerprint.UNNAMED
     described = model.hf_config.to_dict()
     for name in ("_name_or_path", "transformers_version"):
         described.pop(name, None)
-    return fingerprint.of_text(f"{fingerprint.of_folder(folder)} {sorted(described.items(), key=str)!r}")
+    return fingerprint.of_text(f"{weights} {sorted(described.items(), key=str)!r}")

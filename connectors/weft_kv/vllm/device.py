@@ -19,8 +19,7 @@ if TYPE_CHECKING:
     import torch
 
     from weft_kv._native import Client, Lookup, Stored
-    from weft_kv.vllm.contract import Shape
-    from weft_kv.vllm.orders import LoadOrder, SaveOrder
+    from weft_kv.vllm.orders import Transfer
     from weft_kv.vllm.streams import Streams
 
 logger = logging.getLogger("vllm.weft")
@@ -35,15 +34,15 @@ TURN_BYTES = 256 << 20
 class DeviceCopies:
     """Copies for one worker's cache."""
 
-    def __init__(self, client: Client, copier: GpuCopier, shape: Shape) -> None:
-        self._client = client
+    def __init__(self, copier: GpuCopier, ratio: int, block_bytes: int) -> None:
         self._copier = copier
-        self._ratio = shape.ratio
-        self._turn = max(1, TURN_BYTES // shape.block_bytes) * shape.ratio
-        """Blocks of the engine that are loaded at a time."""
+        self._ratio = ratio
+        """Pages in a block."""
+        self._turn = max(1, TURN_BYTES // block_bytes)
+        """Blocks that are loaded at a time."""
 
     @classmethod
-    def of(cls, client: Client, layers: list[torch.Tensor], shape: Shape, streams: Streams) -> DeviceCopies | None:
+    def of(cls, layers: list[torch.Tensor], ratio: int, streams: Streams) -> DeviceCopies | None:
         """Return copies for a cache of these layers, whose first dimension is the block; ``None`` if rows are better."""
         strides = {layer.stride(0) * layer.element_size() for layer in layers}
         if not streams.on_gpu:
@@ -51,11 +50,10 @@ class DeviceCopies:
         if len(strides) != 1 or not all(layer[0].is_contiguous() for layer in layers):
             logger.info("weft: copying through a buffer on the GPU, since blocks are not contiguous in this engine's KV cache")
             return None
-        if (piece := piece_bytes([layer.data_ptr() for layer in layers], shape)) < PIECE_BYTES_MIN:
+        page_bytes = layers[0][0].nbytes
+        if (piece := piece_bytes([layer.data_ptr() for layer in layers], page_bytes, ratio)) < PIECE_BYTES_MIN:
             logger.info(
-                "weft: copying through a buffer on the GPU, since blocks are in pieces of %d bytes; larger with --block-size %d",
-                piece,
-                shape.block_tokens,
+                "weft: copying through a buffer on the GPU, since blocks are in pieces of %d bytes: see --block-size", piece
             )
             return None
         try:
@@ -63,34 +61,33 @@ class DeviceCopies:
                 streams.number,
                 [layer.data_ptr() for layer in layers],
                 blocks=layers[0].shape[0],
-                block_bytes=shape.page_bytes,
+                block_bytes=page_bytes,
                 stride_bytes=strides.pop(),
-                ratio=shape.ratio,
+                ratio=ratio,
             )
         except RuntimeError as error:
             logger.warning("weft: cannot copy directly between this engine's KV cache and the node: %s", error)
             return None
-        return cls(client, copier, shape)
+        return cls(copier, ratio, len(layers) * ratio * page_bytes)
 
-    def load(self, lookup: Lookup, order: LoadOrder, ready: torch.cuda.Event | None) -> Iterator[int]:
-        """Load a lookup into the order's blocks, after ``ready``, a turn at a time; yields the number of blocks in each."""
-        (blocks,), done = order.tables, 0
-        while done < len(blocks):
-            # Row of the next block, and the engine's blocks before it in that row.
-            row, skip = divmod(order.skip + done, self._ratio)
-            turn = blocks[done : done + self._turn - skip]
-            copied = self._copier.load(lookup, turn, skip=skip, after=handle_of(ready), first=row)
-            done += copied
-            yield copied
-            if copied < len(turn):
+    def load(self, lookup: Lookup, transfer: Transfer, ready: torch.cuda.Event | None) -> Iterator[int]:
+        """Load a lookup into a transfer's pages, after ``ready``, a turn at a time; yields the number of blocks in each."""
+        (table,) = transfer.tables.values()
+        for first in range(0, len(transfer.hashes), self._turn):
+            turn = table[first * self._ratio : (first + self._turn) * self._ratio]
+            skip = turn.count(0)
+            pages = skip + self._copier.load(lookup, turn[skip:], skip=skip, after=handle_of(ready), first=first)
+            yield pages // self._ratio
+            if pages < len(turn):
                 return
 
-    def store(self, order: SaveOrder, ready: torch.cuda.Event | None) -> Iterator[Stored]:
-        """Store an order's blocks, after ``ready``."""
-        yield self._copier.store(self._client.of(order.owner), order.hashes, order.tables[0], after=handle_of(ready))
+    def store(self, client: Client, hashes: list[bytes], transfer: Transfer, ready: torch.cuda.Event | None) -> Iterator[Stored]:
+        """Store a transfer's blocks under these hashes, after ``ready``."""
+        (table,) = transfer.tables.values()
+        yield self._copier.store(client, hashes, table, after=handle_of(ready))
 
 
-def piece_bytes(layers: list[int], shape: Shape) -> int:
+def piece_bytes(layers: list[int], page_bytes: int, ratio: int) -> int:
     """Return the bytes of a weft block that are side by side in a cache whose layers begin at these addresses."""
-    together = shape.ratio == 1 and all(b - a == shape.page_bytes for a, b in pairwise(layers))
-    return shape.block_bytes if together else shape.page_bytes
+    together = ratio == 1 and all(b - a == page_bytes for a, b in pairwise(layers))
+    return len(layers) * page_bytes if together else page_bytes

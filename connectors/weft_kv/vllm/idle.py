@@ -6,13 +6,15 @@ by ``load``.
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import logging
 import sys
 from typing import TYPE_CHECKING, Any
 
 from weft_kv import off
-from weft_kv.vllm import versions
+from weft_kv.vllm import hooks, names, versions
+from weft_kv.vllm.core import Core, UnsupportedError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -24,9 +26,7 @@ def load(module: str, name: str, otherwise: Callable[[Exception], type]) -> type
     """Return a class of ours, or what ``otherwise`` returns if it does not fit this vLLM."""
     try:
         found: type = getattr(importlib.import_module(module), name)
-        if missing := getattr(found, "__abstractmethods__", None):
-            message = f"{name} lacks {', '.join(sorted(missing))}"
-            raise NotImplementedError(message)  # noqa: TRY301 - one answer to whatever does not fit
+        hooks.check(found)
     except Exception as error:
         return otherwise(error)
     return found
@@ -36,10 +36,11 @@ def connector(error: Exception) -> type:
     """Return a connector that does nothing because of ``error``."""
     base, hybrid, metadata = (_in_vllm(name) for name in ("KVConnectorBase_V1", "SupportsHMA", "KVConnectorMetadata"))
 
-    def init(self: Any, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:  # noqa: ANN401 - unknown classes
-        base.__init__(self, vllm_config=vllm_config, role=role, kv_cache_config=kv_cache_config)
-        if role.name != "WORKER":
-            off.report(logger, vllm_config.kv_transfer_config.kv_connector_extra_config, _reason(error))
+    def init(self: Any, *args: Any, **kwargs: Any) -> None:  # noqa: ANN401 - unknown classes
+        base.__init__(self, *args, **kwargs)
+        config = next(one for one in (*args, *kwargs.values()) if hasattr(one, "kv_transfer_config"))
+        if self.role.name != "WORKER":
+            _report(config, config.kv_transfer_config.kv_connector_extra_config, _reason(error))
 
     answers = {
         "build_connector_meta": metadata(),
@@ -56,20 +57,39 @@ def tier(error: Exception) -> type:
         _in_vllm(name) for name in ("SecondaryTierManager", "JobResult", "LookupResult", "RequestOffloadingContext")
     )
 
-    def init(self: Any, offloading_spec: Any, primary_kv_view: Any, tier_type: str, **settings: Any) -> None:  # noqa: ANN401
-        base.__init__(self, offloading_spec, primary_kv_view, tier_type)
+    def init(self: Any, *args: Any, **kwargs: Any) -> None:  # noqa: ANN401 - unknown classes
+        inherited, settings = hooks.split_arguments(base, kwargs)
+        base.__init__(self, *args, **inherited)
         self.jobs = []
-        off.report(logger, settings, _reason(error))
+        _report(None, settings, _reason(error))
 
-    def submit(self: Any, job_metadata: Any) -> None:  # noqa: ANN401 - unknown classes
-        self.jobs.append(job_metadata.job_id)
+    def submit(self: Any, *args: Any, **kwargs: Any) -> None:  # noqa: ANN401 - unknown classes
+        self.jobs += [one.job_id for one in (*args, *kwargs.values()) if hasattr(one, "job_id")]
 
-    def ended(self: Any) -> list[Any]:  # noqa: ANN401 - unknown classes
+    def ended(self: Any, *_args: object, **_kwargs: object) -> list[Any]:  # noqa: ANN401 - unknown classes
         jobs, self.jobs = self.jobs, []
         return [result(job_id=job, success=False) for job in jobs]
 
     members = {"__init__": init, "submit_store": submit, "submit_load": submit, "get_finished_jobs": ended}
     return _complete("WeftTier", (base,), members, {"lookup": lookup.MISS, "on_new_request": context()})
+
+
+def report_failure(config: Any, settings: Mapping[str, Any], where: str, error: Exception) -> None:  # noqa: ANN401 - unknown classes
+    """Report that weft is off because of an error. ``config``: the engine's; ``None`` for that of the engine that is starting."""
+    if isinstance(error, UnsupportedError):
+        _report(config, settings, str(error))
+    else:
+        _report(config, settings, f"{where} failed ({type(error).__name__}: {error}); {versions.advice()}", error)
+
+
+def _report(config: Any, settings: Mapping[str, Any], reason: str, error: Exception | None = None) -> None:  # noqa: ANN401
+    models, data_rank = [], None
+    with contextlib.suppress(Exception):
+        config = config or Core().config
+        models = names.served_names(config)
+        is_connector = settings is config.kv_transfer_config.kv_connector_extra_config
+        data_rank = names.data_rank_of(config) if is_connector else names.tier_rank_of(config)
+    off.report(logger, settings, reason, error, models=models, data_rank=data_rank)
 
 
 def _reason(error: Exception) -> str:

@@ -6,43 +6,60 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Self
 
-from vllm.distributed.kv_transfer.kv_connector.v1.base import (
-    KVConnectorHandshakeMetadata,
-    KVConnectorMetadata,
-    KVConnectorWorkerMetadata,
-)
+from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorMetadata, KVConnectorWorkerMetadata
+
+from weft_kv.vllm.plan import Run
+
+
+@dataclass(slots=True)
+class Transfer:
+    """One section of some blocks, and its pages in the engine."""
+
+    section: int
+    """Number of the section in the plan."""
+    hashes: list[bytes]
+    tables: dict[int, list[int]]
+    """Pages of each of the section's groups, as many for each block; 0 for those that are not to be loaded."""
+
+    def pages(self, run: Run, blocks: range) -> list[int]:
+        """Return the pages of a run in some of the blocks."""
+        table = self.tables[run.layer.group]
+        each = len(table) // len(self.hashes)
+        return [table[block * each + page] for block in blocks for page in run.pages]
+
+    def pages_from(self, block: int) -> list[int]:
+        """Return the pages of all groups from one of the blocks on."""
+        return [page for table in self.tables.values() for page in table[block * len(table) // len(self.hashes) :] if page]
 
 
 @dataclass(slots=True)
 class LoadOrder:
-    """Load blocks from the node into blocks of the engine."""
+    """Load blocks from the node into pages of the engine."""
 
     number: int
     """Number of the order. The scheduler keeps the node's blocks pinned until every rank has pinned them."""
     request_id: str
-    hashes: list[bytes]
-    """Consecutive blocks of the prefix, from the first one to load."""
-    skip: int
-    """Blocks at the beginning of the first weft block that the engine has already."""
-    tables: list[list[int]]
-    """Blocks of the engine in order of the prefix, for each kind of attention; 0 where it has none."""
-    owner: bytes
+    transfers: list[Transfer] = field(default_factory=list)
+    """Without any, the load fails."""
+    owner: bytes = b""
     """Tag of the tenant whose quota covers the blocks that have to be fetched (``BlockHasher.owner``)."""
+    is_divisible: bool = False
+    """Whether the engine can use the front if the rest is missing. It cannot with several groups, or with a window."""
 
 
 @dataclass(slots=True)
 class SaveOrder:
-    """Save blocks of the engine that this step completes."""
+    """Save pages of the engine that this step completes."""
 
     number: int
-    """Number of the order. The engine keeps the blocks until every rank has finished it."""
-    hashes: list[bytes]
-    tables: list[list[int]]
-    """Blocks of the engine for each kind of attention, ``Shape.ratio`` for each hash."""
+    """Number of the order. The engine keeps the pages until every rank has finished it."""
+    transfers: list[Transfer]
     owner: bytes
     """Tag of their tenant (``BlockHasher.owner``)."""
     before: list[bytes] = field(default_factory=list)
     """Blocks of the prefix before these, for ``Client.extend`` at the other hosts' nodes; the scheduler calls it at its own."""
+    compared: list[Transfer] = field(default_factory=list)
+    """Blocks that the node has, and that were computed to verify them."""
 
 
 @dataclass(slots=True)
@@ -55,21 +72,28 @@ class Orders(KVConnectorMetadata):  # type: ignore[misc]  # vLLM has no types he
     """Whether the engine has nothing to compute."""
 
 
-@dataclass(slots=True)
-class Ready(KVConnectorHandshakeMetadata):  # type: ignore[misc]  # vLLM has no types here
-    """Whether a rank can load and save. Sent when its KV cache is registered."""
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """How far computed blocks were from the stored ones (``weft_kv.deviation``)."""
 
-    fault: str = ""
-    """Why it cannot; empty if it can."""
+    blocks: int
+    deviation: float
+    tolerance: float
+
+    def severity(self) -> float:
+        """Return a number that is above 1 for a mismatch."""
+        return self.deviation / self.tolerance
 
 
 @dataclass(slots=True)
 class Done(KVConnectorWorkerMetadata):  # type: ignore[misc]  # vLLM has no types here
     """Orders that ranks have finished: their blocks need not be kept any longer."""
 
-    orders: Counter[int]
+    orders: Counter[int] = field(default_factory=Counter)
     """Number of the order → how many ranks."""
+    comparisons: list[tuple[int, Comparison]] = field(default_factory=list)
+    """Each with the number of its order."""
 
     def aggregate(self, other: Self) -> Self:
         """Add up the ranks of two messages."""
-        return type(self)(self.orders + other.orders)
+        return type(self)(self.orders + other.orders, self.comparisons + other.comparisons)

@@ -1,140 +1,124 @@
-"""Copies between the engine's KV cache and rows of bytes, with torch. A row is a weft block: in each layer the engine's blocks.
+"""Copies between the engine's KV cache and rows of bytes, with torch. A row is a rank's part of a slot (``plan``).
 
-A layer's cache is a logical ``[block, head, token, content]`` view, whose strides depend on the device. A row has the logical
-order, whatever the strides. One torch operation a layer copies a whole batch of blocks, to or from rows on the engine's device
-(``rows``).
+A layer's cache is a logical ``[page, head, token, content]`` view, whose strides depend on the device. A row has the logical
+order, whatever the strides. One torch operation a layer copies a whole batch of blocks, to or from rows (``rows``).
 """
 
 from __future__ import annotations
 
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import torch
-from vllm.v1.kv_cache_interface import group_kernel_blocks
 
+from weft_kv import staging
 from weft_kv.vllm.device import DeviceCopies
 from weft_kv.vllm.rows import rows
 from weft_kv.vllm.streams import Streams
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from weft_kv._native import Client, Lookup, Stored
     from weft_kv.settings import Settings
-    from weft_kv.vllm.contract import Shape
-    from weft_kv.vllm.orders import LoadOrder, SaveOrder
+    from weft_kv.vllm.layers import Layer
+    from weft_kv.vllm.orders import Transfer
+    from weft_kv.vllm.plan import RankPlan, Run
     from weft_kv.vllm.rows import DeviceRows, Rows
 
 
 class Pages:
-    """The caches of all layers, and rows for loads and for saves, allocated on first use. One thread uses each."""
+    """The caches of all layers, and rows for loads and for saves. One thread uses each.
 
-    def __init__(
-        self, client: Client, caches: dict[str, torch.Tensor], num_blocks: int, shape: Shape, settings: Settings
-    ) -> None:
-        self._client = client
-        self._shape = shape
-        # Layers with the same cache (cross-layer sharing) count once, unless they belong to different kinds of attention: these
-        # share memory, but not blocks.
-        distinct: set[Any] = set()
-        self._layers: list[torch.Tensor] = []
-        self._groups: list[int] = []
-        for name, cache in caches.items():
-            group = next((group for group, names in enumerate(shape.groups) if name in names), 0)
-            place = (group, cache.data_ptr(), cache.shape, cache.stride())
-            if place not in distinct:
-                distinct.add(place)
-                self._layers.append(in_order(cache, num_blocks, in_planes=shape.in_planes))
-                self._groups.append(group)
-        sizes = {layer[0].numel() * layer.element_size() for layer in self._layers}
-        if len(self._layers) != shape.layers or sizes != {shape.page_bytes}:
-            message = (
-                f"{len(self._layers)} layers with blocks of {sorted(sizes)} bytes: "
-                f"expected {shape.layers} with {shape.page_bytes}"
-            )
-            raise ValueError(message)
-        self.streams = Streams(self._layers[0].device)
+    The slots of a transfer are in the order of its blocks, and for each block in the order of the plan.
+    """
+
+    def __init__(self, views: Mapping[Layer, torch.Tensor], plan: RankPlan, settings: Settings) -> None:
+        # torch cannot index the types of eight bits that are floats.
+        self._views = {layer: view.view(torch.uint8) if view.itemsize == 1 else view for layer, view in views.items()}
+        self.plan = plan
+        self.streams = Streams(next(iter(views.values())).device)
+        self._staging = staging.take(self.streams.device)
         self._direct = settings.device_copies
-        self._count = max(1, settings.staging_bytes // shape.block_bytes)
+        self._count = max(1, settings.staging_bytes // plan.slot_bytes)
         """Number of rows."""
 
     @cached_property
     def _incoming(self) -> Rows | DeviceRows:
-        return self._rows()
+        return self._rows(0)
 
     @cached_property
     def _outgoing(self) -> Rows | DeviceRows:
-        return self._rows()
+        return self._rows(1)
 
     def device_copies(self) -> DeviceCopies | None:
-        """Return copies without these rows, if the device and the cache's layout allow it."""
-        if len(self._shape.groups) > 1 or not self._direct:
+        """Return copies of blocks without these rows, if the device and the cache's layout allow it."""
+        runs = self.plan.slots[0][None]
+        is_regular = len({(run.layer.group, run.size) for run in runs}) == 1 and len(runs) * runs[0].size == self.plan.slot_bytes
+        if not is_regular or not self._direct:
             return None
-        return DeviceCopies.of(self._client, self._layers, self._shape, self.streams)
+        return DeviceCopies.of([self._views[run.layer] for run in runs], len(runs[0].pages), self.streams)
 
-    def store(self, order: SaveOrder, ready: torch.cuda.Event | None) -> Iterator[Stored]:
-        """Store an order's blocks, after ``ready``, batch by batch."""
-        client, ratio = self._client.of(order.owner), self._shape.ratio
+    def store(self, client: Client, hashes: list[bytes], transfer: Transfer, ready: torch.cuda.Event | None) -> Iterator[Stored]:
+        """Store a transfer's slots under these hashes, after ``ready``, batch by batch."""
         self.streams.wait_for(ready)
-        for begin in range(0, len(order.hashes), self._count):
-            hashes = order.hashes[begin : begin + self._count]
-            numbers = [self._numbers(table[begin * ratio : (begin + len(hashes)) * ratio]) for table in order.tables]
-            parts = self._parts(self._outgoing, len(hashes))
-            for at, (layer, group) in enumerate(zip(self._layers, self._groups, strict=True)):
-                pages = layer.index_select(0, numbers[group]).view(torch.uint8)
-                parts[:, at].copy_(pages.view(len(hashes), -1))
-            done = self._outgoing.store(client, hashes)
+        for begin in range(0, len(hashes), self._count):
+            batch = hashes[begin : begin + self._count]
+            for view, numbers, part in self._parts(self._outgoing.bytes[: len(batch)], transfer, begin):
+                part.copy_(view.index_select(0, numbers.pages).view(torch.uint8).reshape(part.shape))
+            done = self._outgoing.store(client, batch)
             yield done
             if done.refused:
                 # No lookup gets past a missing block.
                 return
 
-    def load(self, lookup: Lookup, order: LoadOrder, ready: torch.cuda.Event | None) -> Iterator[int]:
-        """Load a lookup into the order's blocks, after ``ready``, batch by batch; yields the number of blocks in each."""
+    def load(self, lookup: Lookup, transfer: Transfer, ready: torch.cuda.Event | None) -> Iterator[int]:
+        """Load a lookup into a transfer's pages, after ``ready``, batch by batch; yields the number of slots in each."""
         self.streams.wait_for(ready)
-        ratio, done, wanted = self._shape.ratio, 0, len(order.tables[0])
-        while done < wanted:
-            # Row of the next block, and the engine's blocks before it in that row.
-            row, skip = divmod(order.skip + done, ratio)
-            count = min(self._count, -(-(skip + wanted - done) // ratio))
-            copied = self._incoming.load(lookup, row, count)
-            blocks = min(wanted - done, max(0, copied * ratio - skip))
-            if not blocks:
-                return
-            # Behind a layer's window the engine has no block. The table has 0 there, a block that is never read.
-            numbers = [self._numbers(table[done : done + blocks]) for table in order.tables]
-            parts = self._parts(self._incoming, copied)
-            for at, (layer, group) in enumerate(zip(self._layers, self._groups, strict=True)):
-                pages = parts[:, at].reshape(copied * ratio, -1)[skip : skip + blocks]
-                layer.index_copy_(0, numbers[group], pages.view(layer.dtype).view(blocks, *layer.shape[1:]))
+        wanted = len(transfer.hashes) * len(self.plan.slots[transfer.section])
+        for begin in range(0, wanted, self._count):
+            count = min(self._count, wanted - begin)
+            copied = self._incoming.load(lookup, begin, count)
+            for view, numbers, part in self._parts(self._incoming.bytes[:copied], transfer, begin):
+                pages = part.reshape(-1, view[0].nbytes)[numbers.skipped :].to(view.device)
+                view.index_copy_(0, numbers.pages, pages.view(view.dtype).view(len(pages), *view.shape[1:]))
             self.streams.settle()
-            done += blocks
-            yield blocks
+            yield copied
             if copied < count:
                 return
 
-    def _rows(self) -> Rows | DeviceRows:
-        return rows(self.streams, self._count, self._shape.block_bytes, direct=self._direct)
+    def _parts(
+        self, batch: torch.Tensor, transfer: Transfer, begin: int
+    ) -> Iterator[tuple[torch.Tensor, _Numbers, torch.Tensor]]:
+        """Yield each layer's cache, with its pages and their bytes in these rows, the first of which is slot ``begin``."""
+        slots = list(self.plan.slots[transfer.section].values())
+        for row in range(min(len(slots), len(batch))):
+            block, kind = divmod(begin + row, len(slots))
+            alike = batch[row :: len(slots)]
+            numbers: dict[tuple[int, range], _Numbers] = {}
+            offset = 0
+            for run in slots[kind]:
+                if (key := (run.layer.group, run.pages)) not in numbers:
+                    numbers[key] = _Numbers(transfer, run, range(block, block + len(alike)), self.streams.device)
+                if len(numbers[key].pages):
+                    yield self._views[run.layer], numbers[key], alike[:, offset : offset + run.size]
+                offset += run.size
+            # Else the rest of a slot would have the bytes of an earlier one, perhaps another tenant's.
+            alike[:, offset:].zero_()
 
-    def _parts(self, of: Rows | DeviceRows, count: int) -> torch.Tensor:
-        """View leading rows by layer."""
-        return of.bytes[:count].view(count, self._shape.layers, -1)
-
-    def _numbers(self, blocks: list[int]) -> torch.Tensor:
-        return torch.tensor(blocks, dtype=torch.int64).to(self.streams.device, non_blocking=True)
+    def _rows(self, buffer: int) -> Rows | DeviceRows:
+        memory = None if self._staging is None else self._staging[buffer]
+        return rows(self.streams, memory, self._count, self.plan.slot_bytes, direct=self._direct)
 
 
-def in_order(cache: torch.Tensor, num_blocks: int, *, in_planes: bool) -> torch.Tensor:
-    """View a layer's cache with the engine's blocks first, and in each all tokens of a head side by side.
+class _Numbers:
+    """The pages of a run in some blocks, on the device."""
 
-    Some kernels use smaller blocks than the engine: a block is then ``[part, head, token, content]``. With this view the
-    bytes are the same for all kernels.
-    """
-    blocks = group_kernel_blocks(cache, num_blocks)
-    if blocks.dim() == cache.dim():
-        return blocks
-    if in_planes:
-        message = "keys and values are stored separately, in blocks of several parts: try a smaller --block-size"
-        raise ValueError(message)
-    return blocks.transpose(1, 2)
+    def __init__(self, transfer: Transfer, run: Run, blocks: range, device: torch.device) -> None:
+        pages = transfer.pages(run, blocks)
+        self.skipped = pages.count(0)
+        """Leading pages that the engine has already, or that are behind a window."""
+        if any(pages[: self.skipped]):
+            message = f"layer {run.layer.name} lacks pages between others"
+            raise ValueError(message)
+        self.pages = torch.tensor(pages[self.skipped :], dtype=torch.int64).to(device, non_blocking=True)

@@ -2,25 +2,27 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+import struct
 from typing import TYPE_CHECKING
 
-from weft_kv import fingerprint
-from weft_kv.weights import hasher
-
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from vllm.v1.request import Request
 
-    from weft_kv._native import Contract
+    from weft_kv._native import BlockHasher
 
 
 class Prefix:
     """Hashes of a request's full blocks. They grow with its tokens."""
 
-    def __init__(self, request: Request, contract: Contract, revision: str | None = None) -> None:
-        self._request = request
-        self._tokens = contract.block_tokens
-        self._hasher = hasher(contract, revision, _adapter(request), request.cache_salt or "")
+    def __init__(self, request: Request, hasher: BlockHasher, block_tokens: int, media: Sequence[str], lookahead: int) -> None:
+        """``media``: digests of the request's. ``lookahead``: tokens after a block from which a draft model computes its end."""
+        self.request = request
+        self._hasher = hasher
+        self._tokens = block_tokens
+        self._media = [(feature.mm_position, digest) for feature, digest in zip(request.mm_features, media, strict=True)]
+        self._lookahead = lookahead
         self._hashes: list[bytes] = []
 
     @property
@@ -28,40 +30,34 @@ class Prefix:
         """Tag of the tenant of its blocks."""
         return self._hasher.owner
 
-    @property
-    def known_tokens(self) -> int:
-        """Tokens of the prompt and the output so far."""
-        return int(self._request.num_tokens)
+    def loadable(self, tokens: int) -> int:
+        """Count the blocks that a prompt of so many tokens can load. The engine computes one token at least, to get an output."""
+        return max(0, tokens - max(1, self._lookahead)) // self._tokens
+
+    def complete(self, computed: int) -> int:
+        """Count the blocks that are final once so many tokens are computed. Those beyond the known ones are a draft's guesses."""
+        final = min(computed - max(0, self._lookahead - 1), int(self.request.num_tokens) - self._lookahead)
+        return max(0, final) // self._tokens
 
     def first(self, count: int) -> list[bytes]:
         """Hashes of the first ``count`` blocks. All of their tokens have to be known."""
         have = len(self._hashes)
         if count > have:
-            tokens = self._request.all_token_ids[have * self._tokens : count * self._tokens]
+            tokens = self.request.all_token_ids[have * self._tokens : count * self._tokens]
             parent = self._hashes[-1] if have else None
             self._hashes += self._hasher.hash(tokens, before=have, parent=parent, extra=self._extra(have, count))
         return self._hashes[:count]
 
     def _extra(self, first: int, end: int) -> dict[int, list[bytes]]:
-        """Media in each block, and where in it each begins. Blocks are numbered from ``first``."""
+        """Media in each block, and where in it each begins; then the tokens after it. Blocks are numbered from ``first``."""
         extra: dict[int, list[bytes]] = {}
-        for feature in self._request.mm_features:
-            place = feature.mm_position
-            begin, until = place.offset // self._tokens, -(-(place.offset + place.length) // self._tokens)
+        for place, digest in self._media:
+            begin, until = (place.offset - self._lookahead) // self._tokens, -(-(place.offset + place.length) // self._tokens)
             for block in range(max(first, begin), min(end, until)):
-                key = f"{feature.identifier}@{place.offset - block * self._tokens}"
+                key = f"{digest}@{place.offset - block * self._tokens}"
                 extra.setdefault(block - first, []).append(key.encode())
+        for block in range(first, end) if self._lookahead else ():
+            after = (block + 1) * self._tokens
+            following = self.request.all_token_ids[after : after + self._lookahead]
+            extra.setdefault(block - first, []).append(struct.pack(f"<{self._lookahead}I", *following))
         return extra
-
-
-def is_hashable(request: Request) -> bool:
-    """Whether the block hashes identify a request's KV.
-
-    They do not if embeddings replace tokens, or if tokens may be taken back, as in a session that streams its input.
-    """
-    return request.prompt_embeds is None and not request.resumable
-
-
-def _adapter(request: Request) -> str:
-    adapter = request.lora_request
-    return "" if adapter is None else fingerprint.of_folder(fingerprint.folder_of(str(Path(adapter.lora_path).expanduser())))

@@ -24,10 +24,10 @@ logger = logging.getLogger("vllm.weft")
 class Rows:
     """Rows that are copied by torch: through a buffer in host memory if the engine is not on a CPU."""
 
-    def __init__(self, streams: Streams, count: int, row_bytes: int) -> None:
+    def __init__(self, streams: Streams, memory: torch.Tensor | None, count: int, row_bytes: int) -> None:
         self._streams = streams
         self._host = streams.host_memory(count, row_bytes)
-        self.bytes: torch.Tensor = streams.memory(count, row_bytes) if streams.on_gpu else self._host
+        self.bytes: torch.Tensor = self._host if memory is None else memory
         """The rows."""
 
     def load(self, lookup: Lookup, first: int, count: int) -> int:
@@ -50,10 +50,11 @@ class Rows:
 class DeviceRows:
     """Rows that are copied directly between a GPU and the node's memory."""
 
-    def __init__(self, streams: Streams, count: int, row_bytes: int) -> None:
+    def __init__(self, streams: Streams, memory: torch.Tensor) -> None:
         self._streams = streams
-        self.bytes: torch.Tensor = streams.memory(count, row_bytes)
+        self.bytes: torch.Tensor = memory
         """The rows."""
+        count, row_bytes = memory.shape
         address = self.bytes.data_ptr()
         self._copier = GpuCopier(streams.number, [address], blocks=count, block_bytes=row_bytes, stride_bytes=row_bytes, ratio=1)
 
@@ -67,11 +68,17 @@ class DeviceRows:
         return self._copier.store(client, hashes, list(range(len(hashes))), after=handle_of(filled))
 
 
-def rows(streams: Streams, count: int, row_bytes: int, *, direct: bool) -> Rows | DeviceRows:
-    """Return rows that are copied directly, if that is wanted and possible."""
-    if direct and streams.on_gpu:
+def rows(streams: Streams, staging: torch.Tensor | None, count: int, row_bytes: int, *, direct: bool) -> Rows | DeviceRows:
+    """Return rows in the GPU's reserved memory, which are copied directly if that is wanted and possible."""
+    if staging is None or len(staging) < count * row_bytes:
+        if streams.on_gpu:
+            remedy = "add 'weft' to VLLM_PLUGINS" if staging is None else f"set staging_bytes to {row_bytes} or more"
+            logger.warning("weft: copying layer by layer, which is slow, since it has no buffer on the GPU: %s", remedy)
+        return Rows(streams, None, count, row_bytes)
+    memory = staging[: count * row_bytes].view(count, row_bytes)
+    if direct:
         try:
-            return DeviceRows(streams, count, row_bytes)
+            return DeviceRows(streams, memory)
         except RuntimeError as error:
             logger.warning("weft: torch copies this engine's KV cache between GPU and host: %s", error)
-    return Rows(streams, count, row_bytes)
+    return Rows(streams, memory, count, row_bytes)

@@ -25,10 +25,6 @@ class Streams:
         """Number of the CUDA device."""
         return int(torch.cuda.current_device() if self.device.index is None else self.device.index)
 
-    def memory(self, *shape: int) -> torch.Tensor:
-        """Return bytes of the device's memory."""
-        return torch.empty(shape, dtype=torch.uint8, device=self.device)
-
     def host_memory(self, *shape: int) -> torch.Tensor:
         """Return bytes of host memory that the device reads and writes directly."""
         return torch.empty(shape, dtype=torch.uint8, pin_memory=self.on_gpu)

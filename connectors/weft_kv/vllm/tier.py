@@ -13,5 +13,5 @@ from weft_kv.vllm import idle
 __all__ = ["WeftTier"]
 
 
-class WeftTier(idle.load("weft_kv.vllm.chunks", "WeftTier", idle.tier)):  # type: ignore[misc]  # known once vLLM is
+class WeftTier(idle.load("weft_kv.vllm.offloading.tier", "WeftTier", idle.tier)):  # type: ignore[misc]  # known once vLLM is
     """Weft as vLLM's tier, or a stand-in that only says why weft is off."""

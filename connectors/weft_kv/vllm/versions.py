@@ -6,15 +6,15 @@
 from __future__ import annotations
 
 import importlib
-from dataclasses import dataclass
+import inspect
 from importlib import metadata
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from vllm.v1.kv_cache_interface import AttentionSpec, KVCacheConfig
+    from vllm.v1.kv_cache_interface import AttentionSpec, KVCacheSpec
     from vllm.v1.request import Request
 
-TESTED: Final = ("0.32.0", "0.33.0", "0.34.0", "0.35.0")
+TESTED: Final = ("0.32.0", "0.33.0", "0.34.0", "0.35.0", "0.36.0")
 """Versions of vLLM that the tests run with. Others may work, too."""
 
 
@@ -31,51 +31,36 @@ def advice() -> str:
     return f"this is vLLM {running()}; weft is tested with vLLM {TESTED[0]} to {TESTED[-1]}"
 
 
-@dataclass(frozen=True, slots=True)
-class Group:
-    """Layers that share a table of blocks."""
-
-    layers: frozenset[str]
-    spec: AttentionSpec
-    kind: str
-    """What vLLM calls this kind of attention."""
-    causal: bool
-    """Whether each token only attends to earlier ones, to all of them or to those in a window."""
-    window: int | None
-    """Tokens that a layer attends to, if not all."""
+def specs(group: Any) -> dict[str, KVCacheSpec]:  # noqa: ANN401 - a class of some versions
+    """Return the specification of each layer of a group. Until 0.34, a group has one, which may contain those of its layers."""
+    holder = getattr(group, "kv_cache_spec", group)
+    each = getattr(holder, "kv_cache_specs", None)
+    if each is None:
+        return dict.fromkeys(group.layer_names, holder)
+    return {name: each[name] for name in group.layer_names if name in each}
 
 
-def groups(caches: KVCacheConfig) -> list[Group]:
-    """Return the groups of layers in the engine's KV cache."""
-    return [_managed(group) if hasattr(group, "manager_config") else _specified(group) for group in caches.kv_cache_groups]
+def is_cacheable(group: Any) -> bool:  # noqa: ANN401 - a class of some versions
+    """Whether a hit needs pages of a group. The engine rebuilds the others."""
+    return bool(getattr(group, "kv_cache_spec", group).prefix_cacheable)
 
 
-def _managed(group: Any) -> Group:  # noqa: ANN401 - a class of one version
-    """From 0.35 on, a group has a specification for each layer, and what a layer attends to is in its manager's parameters."""
-    manager, parameters = group.manager_config.manager_cls.__name__, group.manager_config.params
-    specs = set(group.kv_cache_specs.values())
-    recomputed = getattr(parameters, "bounded_replay", False) or getattr(parameters, "rebuilt_by_replay", False)
-    return Group(
-        layers=frozenset(group.layer_names),
-        spec=next(iter(specs)),
-        kind=manager,
-        # Subclasses of these managers keep other blocks.
-        causal=manager in {"FullAttentionManager", "SlidingWindowManager"} and len(specs) == 1 and not recomputed,
-        window=getattr(parameters, "sliding_window", None),
-    )
+def layer_specs(worker: Any) -> dict[str, KVCacheSpec]:  # noqa: ANN401 - vLLM has no types here
+    """Return the specifications of a rank's layers, before vLLM groups them. From 0.35 on, they come with their managers."""
+    layers = worker.get_kv_cache_layer_configs() if hasattr(worker, "get_kv_cache_layer_configs") else worker.get_kv_cache_spec()
+    return {name: getattr(layer, "spec", layer) for name, layer in layers.items()}
 
 
-def _specified(group: Any) -> Group:  # noqa: ANN401 - a class of some versions
-    """Until 0.34, a group has one specification, whose class says what its layers attend to."""
-    spec, kind = group.kv_cache_spec, type(group.kv_cache_spec).__name__
-    known = kind in {"FullAttentionSpec", "MLAAttentionSpec", "SlidingWindowSpec", "SlidingWindowMLASpec"}
-    return Group(
-        layers=frozenset(group.layer_names),
-        spec=spec,
-        kind=kind,
-        causal=known and not getattr(spec, "non_causal", False) and not getattr(spec, "bounded_replay", False),
-        window=getattr(spec, "sliding_window", None),
-    )
+def kernel_tokens(layer: Any, name: str, spec: KVCacheSpec) -> int:  # noqa: ANN401 - vLLM has no types here
+    """Return the tokens of the blocks into which a layer's kernel splits its pages. In 0.36, that may depend on its name."""
+    select = importlib.import_module("vllm.v1.worker.utils").select_common_block_size
+    names = {"layer_names": [[name]]} if "layer_names" in inspect.signature(select).parameters else {}
+    return int(select(spec.block_size, [layer.get_attn_backend()], [spec], **names))
+
+
+def materialize(job: Any) -> bool:  # noqa: ANN401 - a class of some versions
+    """Give a tier's job its chunks of host memory, which it has from the start until 0.35. Returns whether there was room."""
+    return not hasattr(job, "materialize") or bool(job.materialize())
 
 
 def slot_order(spec: AttentionSpec) -> str:

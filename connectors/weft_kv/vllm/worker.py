@@ -14,7 +14,8 @@ from collections import Counter, deque
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from weft_kv.vllm.pages import Pages
+from weft_kv.tails import slot_hash
+from weft_kv.vllm.orders import Done
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -24,10 +25,10 @@ if TYPE_CHECKING:
 
     from weft_kv._native import BlockHasher, Client, Lookup
     from weft_kv.settings import Settings
-    from weft_kv.vllm.contract import Shape
+    from weft_kv.vllm.comparison import Comparator
     from weft_kv.vllm.device import DeviceCopies
-    from weft_kv.vllm.orders import LoadOrder, SaveOrder
-    from weft_kv.vllm.streams import Streams
+    from weft_kv.vllm.orders import LoadOrder, SaveOrder, Transfer
+    from weft_kv.vllm.pages import Pages
 
 logger = logging.getLogger("vllm.weft")
 
@@ -51,72 +52,64 @@ STOP_SECONDS = 5.0
 class WorkerHalf:
     """The part of the connector in a worker of vLLM."""
 
-    def __init__(self, client: Client, shape: Shape, settings: Settings, names: BlockHasher | None = None) -> None:
+    def __init__(
+        self, client: Client, pages: Pages, comparator: Comparator, settings: Settings, names: BlockHasher | None = None
+    ) -> None:
         self.client = client
         self._names = names
         """Names the parts of blocks that this host has; ``None`` on the scheduler's host, whose names are in the orders."""
         # On its host, the scheduler has had the node fetch what is to be loaded.
         self._lookup_deadline = settings.deadline if names is None else settings.load_deadline
-        self._shape = shape
-        self._settings = settings
+        self._pages = pages
+        self._direct = pages.device_copies()
+        self._comparator = comparator
         self._lock = threading.Lock()
         self._ended = threading.Condition(self._lock)
         """Notified when a load has ended."""
         self._loading = 0
-        self._done: Counter[int] = Counter()
+        self._done = Done()
         self._received: set[str] = set()
         self._failed: set[str] = set()
         self._missing: set[int] = set()
-        self._streams: Streams | None = None
         self._before_step: torch.cuda.Event | None = None
         """After all work that the engine had queued when this step began."""
-        self._copies: Pages | DeviceCopies | None = None
-        self._saver: _Thread | None = None
-        self._loader: _Thread | None = None
-        self.counts: Counter[str] = Counter()
-        """Blocks loaded, stored, present, refused, dropped and failed so far."""
-
-    def register(self, caches: dict[str, Any], num_blocks: int) -> None:
-        """Take the engine's KV cache, which is allocated, and start the threads."""
-        pages = Pages(self.client, caches, num_blocks, self._shape, self._settings)
-        self._copies = pages.device_copies() or pages
-        self._streams = pages.streams
         self._saver = _Thread("weft-save", pages.streams.context)
         self._loader = _Thread("weft-load", pages.streams.context)
+        self.counts: Counter[str] = Counter()
+        """Pages loaded and failed so far; slots stored, present, refused and dropped."""
 
     def step_begins(self, loads: list[LoadOrder]) -> None:
         """Remember what the engine has queued before a step: ``load`` is called when that step is queued, too.
 
         Earlier work may still use the blocks that these loads write. The step itself does not.
         """
-        self._before_step = self._streams.ready() if loads and self._streams is not None else None
+        self._before_step = self._pages.streams.ready() if loads else None
 
     def load(self, orders: Iterable[LoadOrder]) -> None:
         """Begin to load. Does not wait."""
-        orders = list(orders)
-        ready = self._before_step
-        # Start all lookups before waiting for the first.
-        lookups = [self.client.of(order.owner).lookup(self._named(order.hashes), self._lookup_deadline) for order in orders]
-        with self._lock:
-            self._loading += len(orders)
-        for order, lookup in zip(orders, lookups, strict=True):
-            if self._loader is None or not self._loader.put(partial(next, self._load(order, lookup, ready), None)):
-                self._release(order)
-                self._end_load(order, lookup, 0)
-
-    def save(self, orders: Iterable[SaveOrder]) -> None:
-        """Begin to save. Does not wait."""
-        orders = list(orders)
-        ready = self._streams.ready() if orders and self._streams is not None else None
         for order in orders:
-            if self._saver is None or not self._saver.put(partial(self._save, order, ready), SAVE_AFTER):
-                self.counts["dropped"] += len(order.hashes)
+            # All lookups begin before the first is waited for.
+            lookups = [self._lookup(order.owner, transfer) for transfer in order.transfers]
+            with self._lock:
+                self._loading += 1
+            if not self._loader.put(partial(next, self._load(order, lookups, self._before_step), None)):
+                self._release(order)
+                self._end_load(order, lookups, [0] * len(lookups))
+
+    def save(self, orders: list[SaveOrder]) -> None:
+        """Begin to save. Does not wait."""
+        ready = self._pages.streams.ready() if orders else None
+        for order in orders:
+            if not self._saver.put(partial(self._save, order, ready), SAVE_AFTER):
+                self.counts["dropped"] += sum(map(self._slots, order.transfers))
                 self._release(order)
 
-    def done(self) -> Counter[int]:
-        """Take the finished orders: number of the order → 1."""
+    def done(self) -> Done | None:
+        """Take the finished orders."""
         with self._lock:
-            done, self._done = self._done, Counter()
+            if not self._done.orders:
+                return None
+            done, self._done = self._done, Done()
         return done
 
     def received(self, *, idle: bool) -> tuple[set[str], set[str]]:
@@ -140,68 +133,101 @@ class WorkerHalf:
     def settle(self) -> None:
         """Wait for all copies, before the engine takes back the memory of its KV cache. Each has a deadline."""
         for thread in (self._loader, self._saver):
-            if thread is not None:
-                thread.settle()
+            thread.settle()
 
     def close(self) -> None:
         """End the threads, and detach."""
         for thread in (self._loader, self._saver):
-            if thread is not None:
-                thread.stop()
+            thread.stop()
         self.client.close()
 
-    def _load(self, order: LoadOrder, lookup: Lookup, ready: Any) -> Iterator[bool]:  # noqa: ANN401 - an event of torch, or nothing
+    def _load(self, order: LoadOrder, lookups: list[Lookup], ready: torch.cuda.Event | None) -> Iterator[bool]:
         """Load batch by batch. Other loads take turns with it, so that none waits for a large one or a slow fetch."""
-        done, until = 0, time.monotonic() + self._lookup_deadline
+        done, until = [0] * len(lookups), time.monotonic() + self._lookup_deadline
         try:
-            while not lookup.wait(LOOKUP_WAIT) and time.monotonic() < until:
+            while not all(lookup.wait(LOOKUP_WAIT) for lookup in lookups) and time.monotonic() < until:
                 yield True
             # This rank has pinned the blocks too, so the scheduler need not.
             self._release(order)
-            for blocks in self._copies.load(lookup, order, ready) if self._copies is not None else ():
-                done += blocks
-                if done < len(order.tables[0]):
-                    yield True
+            for number, (transfer, lookup) in enumerate(zip(order.transfers, lookups, strict=True)):
+                for slots in self._copies(transfer).load(lookup, transfer, ready):
+                    done[number] += slots
+                    if done[number] < self._slots(transfer):
+                        yield True
         except Exception:
             logger.exception("weft: a load failed, so the blocks are computed")
         finally:
-            self._end_load(order, lookup, done)
+            self._end_load(order, lookups, done)
 
-    def _end_load(self, order: LoadOrder, lookup: Lookup, done: int) -> None:
-        """End a load of which ``done`` leading blocks were loaded.
-
-        The engine computes from the first missing block of any rank on. But if layers have a window, the load fails as a whole:
-        the loaded part may lack blocks that they need there.
-        """
-        lookup.release()
-        has_windows = len(order.tables) > 1 or 0 in order.tables[0]
+    def _end_load(self, order: LoadOrder, lookups: list[Lookup], done: list[int]) -> None:
+        """End a load, with so many leading slots of each transfer. The engine computes from the first missing page on."""
+        for lookup in lookups:
+            lookup.release()
+        missing: list[int] = []
+        for transfer, slots in zip(order.transfers, done, strict=True):
+            missing += transfer.pages_from(slots * len(transfer.hashes) // self._slots(transfer))
         with self._lock:
-            self.counts["loaded"] += done
-            self.counts["failed"] += len(order.tables[0]) - done
-            if not has_windows:
-                self._missing.update(order.tables[0][done:])
-            elif done < len(order.tables[0]):
+            self.counts["loaded"] += sum(len(transfer.pages_from(0)) for transfer in order.transfers) - len(missing)
+            self.counts["failed"] += len(missing)
+            if order.is_divisible:
+                self._missing.update(missing)
+            elif missing or not order.transfers:
                 self._failed.add(order.request_id)
             self._received.add(order.request_id)
             self._loading -= 1
             self._ended.notify_all()
 
-    def _save(self, order: SaveOrder, ready: Any) -> None:  # noqa: ANN401 - an event of torch, or nothing
+    def _save(self, order: SaveOrder, ready: torch.cuda.Event | None) -> None:
         try:
-            if self._names is not None:
-                order.before, order.hashes = self._named(order.before), self._named(order.hashes)
-                self.client.extend(order.before + order.hashes, len(order.before))
-            if self._copies is None or not self.client.attached:
-                self.counts["refused"] += len(order.hashes)
-                return
-            for done in self._copies.store(order, ready):
-                self.counts["stored"] += done.stored
-                self.counts["present"] += done.present
-                self.counts["refused"] += done.refused
+            for transfer in order.compared:
+                self._compare(order, transfer, ready)
+            for transfer in order.transfers:
+                if not self._store(order, transfer, ready):
+                    # A tail is of no use without the blocks before it.
+                    break
         except Exception:
             logger.exception("weft: a save failed, so the blocks are not stored")
         finally:
             self._release(order)
+
+    def _store(self, order: SaveOrder, transfer: Transfer, ready: torch.cuda.Event | None) -> bool:
+        """Store a transfer. Returns whether the node has all of it."""
+        hashes, refused = self._hashes(transfer), self.counts["refused"]
+        if not self.client.attached:
+            self.counts["refused"] += len(hashes)
+            return False
+        if self._names is not None and transfer.section == 0:
+            self.client.extend(self._named(order.before) + hashes, len(order.before))
+        for done in self._copies(transfer).store(self.client.of(order.owner), hashes, transfer, ready):
+            self.counts["stored"] += done.stored
+            self.counts["present"] += done.present
+            self.counts["refused"] += done.refused
+        return self.counts["refused"] == refused
+
+    def _compare(self, order: SaveOrder, transfer: Transfer, ready: torch.cuda.Event | None) -> None:
+        lookup = self._lookup(order.owner, transfer)
+        try:
+            lookup.wait(self._lookup_deadline)
+            self._pages.streams.wait_for(ready)
+            if comparison := self._comparator.compare(lookup, transfer):
+                with self._lock:
+                    self._done.comparisons.append((order.number, comparison))
+        finally:
+            lookup.release()
+
+    def _copies(self, transfer: Transfer) -> Pages | DeviceCopies:
+        return self._direct if self._direct is not None and transfer.section == 0 else self._pages
+
+    def _lookup(self, owner: bytes, transfer: Transfer) -> Lookup:
+        return self.client.of(owner).lookup(self._hashes(transfer), self._lookup_deadline)
+
+    def _slots(self, transfer: Transfer) -> int:
+        return len(transfer.hashes) * len(self._pages.plan.slots[transfer.section])
+
+    def _hashes(self, transfer: Transfer) -> list[bytes]:
+        """Return the hashes of this rank's slots of a transfer."""
+        slots = self._pages.plan.slots[transfer.section]
+        return self._named([block if slot is None else slot_hash(block, slot) for block in transfer.hashes for slot in slots])
 
     def _named(self, hashes: list[bytes]) -> list[bytes]:
         return hashes if self._names is None else self._names.named(hashes)
@@ -209,7 +235,7 @@ class WorkerHalf:
     def _release(self, order: LoadOrder | SaveOrder) -> None:
         """Tell the scheduler that it need not keep the order's blocks for this rank."""
         with self._lock:
-            self._done[order.number] += 1
+            self._done.orders[order.number] += 1
 
 
 class _Thread:

@@ -1,0 +1,111 @@
+"""vLLM's engine core, through which weft asks the ranks what they have loaded, and sees the calls that may change it.
+
+vLLM passes it neither to connectors nor to tiers. But it creates both while the core starts, so the core is on the call stack.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+logger = logging.getLogger("vllm.weft")
+
+T = TypeVar("T")
+
+
+class UnsupportedError(Exception):
+    """Weft cannot serve an engine with this configuration; the message says what it would take."""
+
+
+class RankError(UnsupportedError):
+    """A function has failed in a rank."""
+
+
+class Core:
+    """The engine core that is starting in this thread. It is not kept alive by this."""
+
+    def __init__(self) -> None:
+        frame = inspect.currentframe()
+        while frame is not None and not _is_core(frame.f_locals.get("self")):
+            frame = frame.f_back
+        if frame is None:
+            message = "weft was not created by vLLM's engine core, so it cannot see what the engine has loaded"
+            raise UnsupportedError(message)
+        self._core: Any = weakref.proxy(frame.f_locals["self"])
+        self.config = self._core.vllm_config
+        """The engine's ``VllmConfig``."""
+
+    @property
+    def scheduler(self) -> Any:  # noqa: ANN401 - vLLM has no types here
+        """The engine's scheduler, once the engine has started."""
+        return self._core.scheduler
+
+    @property
+    def is_sleeping(self) -> bool:
+        """Whether the memory of the weights may be unmapped."""
+        return bool(self._core.model_executor.is_sleeping)
+
+    def on_ranks(self, function: Callable[..., T], *args: object) -> list[T]:
+        """Return ``function(worker, *args)`` of each rank, after the steps that are queued. Raises ``RankError``."""
+        results: list[T] = self._core.model_executor.collective_rpc(_in_rank, args=(function, *args))
+        if reasons := {result.reason for result in results if isinstance(result, _Failure)}:
+            raise RankError("; ".join(sorted(reasons)))
+        return results
+
+    def observe_calls(self, called: Callable[[str], None]) -> None:
+        """Report the name of each method that others call in the ranks; that of a function is empty."""
+        executor = self._core.model_executor
+        original = _weakly(executor.collective_rpc)
+
+        def collective_rpc(*args: object, **kwargs: object) -> object:
+            method = args[0] if args else kwargs.get("method")
+            if method is not _in_rank:
+                called(method if isinstance(method, str) else "")
+            return original()(*args, **kwargs)
+
+        executor.collective_rpc = collective_rpc
+
+    def observe_resets(self, ended: Callable[[bool], None]) -> None:
+        """Report each reset of the engine's prefix cache, and whether it has succeeded."""
+        original = _weakly(self._core.reset_prefix_cache)
+
+        def reset_prefix_cache(*args: object, **kwargs: object) -> object:
+            succeeded = False
+            try:
+                succeeded = original()(*args, **kwargs)
+            finally:
+                ended(succeeded is True)
+            return succeeded
+
+        # vLLM converts the arguments of remote calls by the signature.
+        reset_prefix_cache.__signature__ = inspect.signature(original())  # type: ignore[attr-defined]
+        self._core.reset_prefix_cache = reset_prefix_cache
+
+
+@dataclass(frozen=True, slots=True)
+class _Failure:
+    reason: str
+
+
+def _in_rank(worker: object, function: Callable[..., T], *args: object) -> T | _Failure:
+    """Call a function. An exception in one rank would leave the responses of the others in the executor's queues."""
+    try:
+        return function(worker, *args)
+    except UnsupportedError as error:
+        return _Failure(str(error))
+    except Exception as error:
+        logger.debug("weft: %s failed", function.__name__, exc_info=error)
+        return _Failure(f"{function.__name__} failed ({type(error).__name__}: {error})")
+
+
+def _is_core(candidate: object) -> bool:
+    return any(base.__name__ == "EngineCore" for base in type(candidate).__mro__)
+
+
+def _weakly(method: Callable[..., Any]) -> Callable[[], Any]:
+    """Refer to a method without a cycle, which would keep a deleted engine's memory allocated."""
+    return weakref.WeakMethod(method) if inspect.ismethod(method) else lambda: method

@@ -1,0 +1,126 @@
+"""Copies between the rows of vLLM's host memory, a chunk each, and weft's blocks, and compares both."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+import torch
+from vllm.v1.kv_cache_interface import AttentionSpec
+from vllm.v1.kv_offload.base import OffloadKey, get_offload_group_idx
+from vllm.v1.kv_offload.config import OffloadingConfig
+from vllm.v1.kv_offload.tiering.base import TransferJob
+
+from weft_kv._native import Client, Contract
+from weft_kv.deviation import deviation, tolerance
+from weft_kv.misses import Misses
+from weft_kv.settings import Settings
+from weft_kv.vllm import versions
+from weft_kv.vllm.core import Core
+from weft_kv.vllm.offloading.requests import Chunks
+
+LOOKUPS_MAX: Final = 64
+"""Maximum number of chunks that are looked up at the same time, if each counts by itself."""
+
+
+class Rows:
+    """vLLM's host memory."""
+
+    def __init__(
+        self, core: Core, config: OffloadingConfig, view: np.ndarray, contract: Contract, settings: Settings, counts: Counter[str]
+    ) -> None:
+        self._core = core
+        self._config = config
+        self._view = view
+        self._deadline = settings.load_deadline
+        self._counts = counts
+        self.misses = Misses(contract.block_tokens)
+        """Chunks of full attention that the engine has to compute."""
+        self.is_divisible = len(config.groups) == 1
+        """Whether the engine can use any leading part of a hit."""
+        self._turn = max(1, settings.staging_bytes // contract.block_bytes)
+        """Chunks that are pinned in the node at a time."""
+
+    @cached_property
+    def comparable(self) -> dict[int, AttentionSpec]:
+        """The groups whose pages are of one type and fill a row. Rows of others have leftovers of earlier chunks."""
+        found = {}
+        for number, group in enumerate(self._core.scheduler.kv_cache_config.kv_cache_groups):
+            specs = list(versions.specs(group).values())
+            is_regular = len(set(specs)) == 1 and isinstance(specs[0], AttentionSpec)
+            if is_regular and len(specs) * specs[0].unpadded_page_size_bytes == self._config.worker_kv_bytes_per_block:
+                found[number] = specs[0]
+        return found
+
+    def find(self, client: Client, hashes: list[bytes]) -> int:
+        """Count the leading chunks that the node has, after it fetched what other nodes have."""
+        lookup = client.lookup(hashes, self._deadline)
+        try:
+            lookup.wait(self._deadline)
+            return len(lookup)
+        finally:
+            lookup.release()
+
+    def find_each(self, client: Client, hashes: list[bytes]) -> Iterable[bool]:
+        """Say for each chunk whether the node has it, after it fetched what other nodes have."""
+        for begin in range(0, len(hashes), LOOKUPS_MAX):
+            lookups = [client.lookup([chunk], self._deadline) for chunk in hashes[begin : begin + LOOKUPS_MAX]]
+            for lookup in lookups:
+                lookup.wait(self._deadline)
+                yield len(lookup) > 0
+                lookup.release()
+
+    def load(self, chunks: Chunks, job: TransferJob, hashes: list[bytes]) -> int:
+        """Load leading chunks. Returns how many were loaded."""
+        done = 0
+        for batch, pieces in self._batches(hashes, job.chunk_ids):
+            loaded = chunks.client.load_pieces(batch, pieces, self._deadline)
+            done += loaded
+            if loaded < len(batch):
+                break
+        self._counts["loaded"] += done
+        return done
+
+    def store(self, chunks: Chunks, job: TransferJob, hashes: list[bytes]) -> int:
+        """Store chunks. Returns how many of the leading ones the node has now."""
+        # vLLM does not tell its tiers how fast it computes.
+        if (rate := self.misses.computed(job.keys)) is not None:
+            chunks.client.computes(rate)
+        self._compare(chunks, [one for one in zip(job.keys, hashes, job.chunk_ids, strict=True) if one[0] in chunks.withheld])
+        done = 0
+        for batch, pieces in self._batches(hashes, job.chunk_ids):
+            stored = chunks.client.store_pieces(batch, pieces)
+            for count in ("stored", "present", "refused"):
+                self._counts[count] += getattr(stored, count)
+            done += stored.stored + stored.present
+            if stored.refused:
+                break
+        return done
+
+    def _compare(self, chunks: Chunks, withheld: list[tuple[OffloadKey, bytes, int]]) -> None:
+        """Compare the first rank's part of computed chunks of one group with the stored ones."""
+        if not withheld:
+            return
+        engine, spec = self._core.config, self.comparable[get_offload_group_idx(withheld[0][0])]
+        used = self._config.worker_kv_bytes_per_block * self._config.cache.blocks_per_chunk
+        # A tier cannot tell the layers of a draft model, whose pages vLLM may leave unwritten. In a row they weigh little.
+        piece = used if engine.speculative_config else spec.unpadded_page_size_bytes * self._config.cache.blocks_per_chunk
+        stored = np.empty_like(self._view[0])
+        deviations = []
+        for _, name, row in withheld:
+            if chunks.client.load([name], stored, self._deadline):
+                ours, theirs = (torch.from_numpy(side[:used]).view(-1, piece) for side in (self._view[row], stored))
+                deviations.append(deviation(ours, theirs, spec.dtype))
+        if deviations:
+            limit = tolerance(spec.dtype, quantised=engine.quant_config is not None)
+            chunks.verifier.record(len(deviations), max(deviations), limit, chunks.scope)
+
+    def _batches(self, hashes: list[bytes], rows: np.ndarray) -> Iterable[tuple[list[bytes], list[tuple[int, int]]]]:
+        """Hashes, and address and size of their rows."""
+        base, size = self._view.ctypes.data, self._view.shape[1]
+        for begin in range(0, len(hashes), self._turn):
+            batch = slice(begin, begin + self._turn)
+            yield hashes[batch], [(base + int(row) * self._view.strides[0], size) for row in rows[batch]]

@@ -1,0 +1,115 @@
+"""Starts the halves of the connector. Each rank describes its KV cache; the scheduler makes one plan, and has all attach by it.
+
+Only the ranks know their layers, and where they were placed. Only the scheduler knows what a hit needs.
+"""
+
+# ruff: noqa: ANN401 - vLLM has no types here
+
+from __future__ import annotations
+
+import logging
+import weakref
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+import torch
+from vllm.config import VllmConfig
+from vllm.v1.core.kv_cache_manager import KVCacheManager
+from vllm.v1.kv_cache_interface import KVCacheConfig
+
+from weft_kv._native import BlockHasher, Contract
+from weft_kv.attachment import attach, endpoint_of
+from weft_kv.settings import Settings
+from weft_kv.vllm.comparison import Comparator
+from weft_kv.vllm.contract import derive
+from weft_kv.vllm.core import Core
+from weft_kv.vllm.groups import groups_of
+from weft_kv.vllm.layers import RankCache, host_of, views_of
+from weft_kv.vllm.names import data_rank_of, rank_of
+from weft_kv.vllm.origins import Origins
+from weft_kv.vllm.pages import Pages
+from weft_kv.vllm.plan import Plan
+from weft_kv.vllm.scheduler import SchedulerHalf
+from weft_kv.vllm.worker import WorkerHalf
+
+logger = logging.getLogger("vllm.weft")
+
+_RANKS: Final[weakref.WeakValueDictionary[tuple[str, int], Rank]] = weakref.WeakValueDictionary()
+"""The ranks in this process. A worker does not lead to its connector if that is one of several."""
+
+
+@dataclass
+class Rank:
+    """A rank that has registered its KV cache."""
+
+    config: VllmConfig
+    declared: KVCacheConfig
+    caches: Mapping[str, torch.Tensor]
+    half: WorkerHalf | None = None
+
+    def __post_init__(self) -> None:
+        _RANKS[_key(self.config)] = self
+
+
+def engine(config: VllmConfig, cache: KVCacheManager) -> SchedulerHalf:
+    """Attach the engine and its ranks. Raises ``UnsupportedError``."""
+    settings, core, data_rank = _settings(config), Core(), data_rank_of(config)
+    plan, contracts = derive(config, groups_of(cache), core.on_ranks(describe_cache), settings)
+    contract = Contract(**contracts[host_of(config, settings)])
+    policy = config.kv_transfer_config.kv_load_failure_policy
+    if policy != "recompute":
+        message = "weft only saves: with kv_load_failure_policy '%s', a failed load would fail its request; set 'recompute'"
+        logger.warning(message, policy)
+    try:
+        core.on_ranks(attach_rank, plan, contracts)
+        origins = Origins(core, settings, contract, data_rank)
+    except Exception:
+        core.on_ranks(detach_rank)
+        raise
+    logger.info("weft: endpoint %s at %s, %r", endpoint_of(settings, data_rank), settings.socket, contract)
+    lookahead = config.num_prefill_lookahead_tokens
+    return SchedulerHalf(origins, plan, cache, settings, may_load=policy == "recompute", lookahead=lookahead)
+
+
+def describe_cache(worker: Any) -> RankCache:
+    """Describe the KV cache of this rank."""
+    rank = _RANKS[_key(worker.vllm_config)]
+    host = host_of(rank.config, _settings(rank.config))
+    return RankCache(rank_of(rank.config), host, tuple(views_of(rank.caches, rank.declared)))
+
+
+def attach_rank(worker: Any, plan: Plan, contracts: Mapping[str, Mapping[str, Any]]) -> None:
+    """Attach this rank with the contract of its host."""
+    rank = _RANKS[_key(worker.vllm_config)]
+    config, settings = rank.config, _settings(rank.config)
+    host, own = host_of(config, settings), plan.ranks[rank_of(config)]
+    contract = Contract(**contracts[host])
+    views = views_of(rank.caches, rank.declared)
+    pages = Pages(views, own, settings)
+    comparator = Comparator(views, own, _draft_layers(worker), quantised=config.quant_config is not None)
+    names = None if host == next(iter(contracts)) else BlockHasher(contract)
+    rank.half = WorkerHalf(attach(settings, contract, rank_of(config), data_rank_of(config)), pages, comparator, settings, names)
+
+
+def detach_rank(worker: Any) -> None:
+    """Give the node its memory back."""
+    rank = _RANKS[_key(worker.vllm_config)]
+    half, rank.half = rank.half, None
+    if half is not None:
+        half.close()
+
+
+def _draft_layers(worker: Any) -> set[str]:
+    if worker.vllm_config.speculative_config is None:
+        return set()
+    target = set(worker.get_model().modules())
+    return {name for name, layer in worker.vllm_config.compilation_config.static_forward_context.items() if layer not in target}
+
+
+def _settings(config: VllmConfig) -> Settings:
+    return Settings.read(config.kv_transfer_config.kv_connector_extra_config)
+
+
+def _key(config: VllmConfig) -> tuple[str, int]:
+    return config.instance_id, rank_of(config)

@@ -1,0 +1,112 @@
+"""Keeps the revision of a vLLM engine up to date with the weights that its ranks have.
+
+Any call into the ranks may change weights unless it is listed here, and a trainer in the same process may do so before it resets
+the prefix cache. After either, the checksum is taken again before the engine next computes.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import Final
+
+from weft_kv.fingerprint import of_text
+from weft_kv.revision import Revision
+from weft_kv.settings import Settings
+from weft_kv.vllm import configuration, loaded
+from weft_kv.vllm.core import Core, RankError
+
+logger = logging.getLogger("vllm.weft")
+
+READING_CALLS: Final = frozenset(
+    """execute_model sample_tokens take_draft_token_ids execute_dummy_batch probe_forward flush_aux_output synchronize_device
+    check_health profile get_supported_tasks get_kv_connector_handshake_metadata list_loras pin_lora reset_mm_cache
+    reset_encoder_cache set_kv_cache_reclaimable has_incomplete_weight_update supports_draft_weight_updates
+    compute_weight_checksums save_sharded_state shutdown""".split()  # noqa: SIM905
+)
+"""Methods of vLLM's workers that change neither weights nor adapters."""
+
+ADAPTER_CALLS: Final = frozenset({"add_lora", "remove_lora"})
+
+UPDATING_CALLS: Final = frozenset({"reload_weights", "update_weights", "finish_weight_update"})
+"""Methods that are taken to change weights which weft cannot read."""
+
+UNREAD: Final = "not readable"
+"""Stands for the checksum of such weights."""
+
+TIME_SHARE: Final = 0.02
+"""Share of the engine's time that checksums of unchanged weights may take, should something call the ranks all the time."""
+
+BURST_SECONDS: Final = 10.0
+"""Time that they may take beyond that share."""
+
+
+class Weights:
+    """The weights of one engine."""
+
+    def __init__(self, core: Core, settings: Settings) -> None:
+        self._core = core
+        self._is_named = bool(settings.revision)
+        self._is_suspect = False
+        self._is_cleared = False
+        self._paid_at = 0.0
+        """When ``TIME_SHARE`` will have paid for the checksums so far."""
+        begun = time.monotonic()
+        self._is_spread = core.config.parallel_config.data_parallel_size > 1
+        """Whether other engines have some of the experts. vLLM makes replicas of a dense model engines of their own."""
+        self._own = self._checksum()
+        """Checksum of this engine's ranks."""
+        self._whole = self._exchange() if self._is_spread and self._own != UNREAD else self._own
+        described = core.on_ranks(configuration.settings_of)[0]
+        described |= {"revision": settings.revision} if settings.revision else {}
+        is_real = core.config.load_config.load_format != "dummy"
+        self.revision = Revision(described, self._whole, settings.revision_file, may_inherit=is_real)
+        logger.info("weft: identity %s, read in %.2f s", self.revision.digest, time.monotonic() - begun)
+
+    @property
+    def is_known(self) -> bool:
+        """Whether ``revision`` names the weights that the engine has now."""
+        return not self._is_suspect and (self._whole != UNREAD or self._is_named)
+
+    def called(self, method: str) -> None:
+        """A method is called in the ranks."""
+        if method not in READING_CALLS and method not in ADAPTER_CALLS:
+            self.suspect(cleared=method in UPDATING_CALLS and (self._is_spread or self._whole == UNREAD))
+
+    def suspect(self, *, cleared: bool = False) -> None:
+        """The weights may be others from now on. ``cleared``: earlier blocks are to be forgotten even if they are not."""
+        self._is_suspect = True
+        self._is_cleared |= cleared
+
+    def refresh(self) -> bool:
+        """Take the checksum if it is due. The engine is about to compute. Returns whether the revision has changed."""
+        if not self._is_suspect or self._core.is_sleeping:
+            return False
+        begun = time.monotonic()
+        if not self._is_cleared and (self._paid_at - begun) * TIME_SHARE > BURST_SECONDS:
+            return False
+        before, self._own = self._own, self._checksum(logging.DEBUG if self._own == UNREAD else logging.WARNING)
+        if not self._is_spread:
+            self._whole = self._own
+        has_changed = self.revision.update(self._whole, cleared=self._is_cleared or before != self._own)
+        self._is_suspect = self._is_cleared = False
+        if not has_changed:
+            self._paid_at = max(self._paid_at, begun) + (time.monotonic() - begun) / TIME_SHARE
+        return has_changed
+
+    def _checksum(self, level: int = logging.WARNING) -> str:
+        try:
+            return of_text(" ".join(self._core.on_ranks(loaded.weights_checksum)))
+        except RankError as error:
+            return self._unread(level, error)
+
+    def _exchange(self) -> str:
+        try:
+            return self._core.on_ranks(loaded.exchange_checksums, self._own)[0]
+        except RankError as error:
+            return self._unread(logging.WARNING, error)
+
+    def _unread(self, level: int, error: RankError) -> str:
+        effect = "so 'revision' stands for them" if self._is_named else "so it caches nothing unless 'revision' names them"
+        logger.log(level, "weft cannot read the engine's weights, %s: %s", effect, error)
+        return UNREAD
