@@ -9,6 +9,9 @@
 //!                                                        ‖ for each extra key: u32-LE length, bytes)
 //! ```
 //!
+//! If the layout declares a lookahead ([`HitRule`]), the last extra key of a block is the tokens after it, each u32-LE. A
+//! block has no hash until they are known.
+//!
 //! If the salt has two parts ([`Salts`]), the blocks of the public prefix are hashed with the seed of the group's salt,
 //! all others with that of the tenant's.
 //!
@@ -27,7 +30,7 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{BlockHash, BlockSize, Salt, Salts};
+use crate::{BlockHash, BlockSize, HitRule, Salt, Salts};
 
 /// Everything besides the tokens that determines whether two KV blocks are interchangeable.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -58,6 +61,19 @@ impl ModelKey {
         }
         bytes.extend_from_slice(&self.block_tokens.get().to_le_bytes());
         bytes
+    }
+
+    /// What a hit needs. Nodes refuse engines whose rule is malformed; here it counts as none.
+    #[must_use]
+    pub fn hit_rule(&self) -> HitRule {
+        HitRule::parse(&self.layout).unwrap_or_default()
+    }
+
+    /// Whether this is a key of weft as a tier of vLLM's offloading. vLLM names these chunks itself, so that they cannot
+    /// be found by a prompt.
+    #[must_use]
+    pub fn is_of_offloading_tier(&self) -> bool {
+        self.layout.starts_with("vllm-tier-")
     }
 
     /// The same key for another tenant.
@@ -104,6 +120,7 @@ pub struct BlockHasher {
     /// For layouts whose blocks SGLang names: the prefix that is hashed into the name of the first block.
     names: Option<Vec<u8>>,
     block_size: BlockSize,
+    lookahead: usize,
 }
 
 impl BlockHasher {
@@ -120,7 +137,7 @@ impl BlockHasher {
         let Salts { tenant, public } = Salts::of(if names.is_some() { "" } else { key.salt.as_str() });
         let of_group = |(salt, tokens): (Salt, u32)| ((tokens / key.block_tokens.get()) as usize, seed(&salt.reveal()));
         let public = public.map_or((0, [0; 32]), of_group);
-        Self { seed: seed(tenant), public, names, block_size: key.block_tokens }
+        Self { seed: seed(tenant), public, names, block_size: key.block_tokens, lookahead: key.hit_rule().lookahead() }
     }
 
     /// Seed of the blocks that are not public. It identifies the model key if there is no public prefix; where SGLang
@@ -134,6 +151,12 @@ impl BlockHasher {
     #[must_use]
     pub fn block_size(&self) -> BlockSize {
         self.block_size
+    }
+
+    /// Number of tokens after a block that its hash covers.
+    #[must_use]
+    pub fn lookahead(&self) -> usize {
+        self.lookahead
     }
 
     /// Hashes of the full blocks of a prompt, from token 0.
@@ -154,7 +177,7 @@ impl BlockHasher {
     }
 
     /// Hashes one block of exactly [`BlockHasher::block_size`] tokens, which follows `parent`. `extra` lists what else
-    /// its KV depends on (digests of images, audio, prompt embeddings), in order of position.
+    /// its KV depends on (digests of images, audio, prompt embeddings), in order of position, and then its lookahead.
     #[must_use]
     pub fn block(&self, parent: &Chained, tokens: &[u32], extra: &[Vec<u8>]) -> Chained {
         debug_assert_eq!(tokens.len(), self.block_size.tokens(), "only full blocks have a hash");
@@ -205,7 +228,8 @@ pub struct GrowingPrefix {
 impl GrowingPrefix {
     /// Appends tokens, and hashes every block that they fill.
     pub fn extend(&mut self, mut tokens: &[u32]) {
-        let full = self.hasher.message_bytes();
+        let end = self.hasher.message_bytes();
+        let full = end + self.hasher.lookahead * TOKEN_BYTES;
         self.hashes.reserve(tokens.len() / self.hasher.block_size.tokens());
         while !tokens.is_empty() {
             let missing = (full - self.message.len()) / TOKEN_BYTES;
@@ -213,9 +237,14 @@ impl GrowingPrefix {
             push_tokens(&mut self.message, head);
             tokens = tail;
             if self.message.len() == full {
+                let following = self.message.split_off(end);
+                if !following.is_empty() {
+                    push_framed(&mut self.message, &following);
+                }
                 let block = self.hasher.digest(self.hashes.len(), &self.message);
                 self.hashes.push(block.hash);
                 self.begin(&block);
+                self.message.extend_from_slice(&following);
             }
         }
     }

@@ -187,7 +187,8 @@ impl SharingGroup {
         let end = |prefix: &PublicPrefix| prefix.blocks.saturating_mul(key.block_tokens.get());
         let whole = |end: &u32| (1..=tokens.len()).contains(&(*end as usize));
         let longest = self.prefixes.values().map(end).filter(whole).max()?;
-        let blocks = BlockHasher::new(&key.with_salt(salt)).prefix(&tokens[..longest as usize]);
+        let hasher = BlockHasher::new(&key.with_salt(salt));
+        let blocks = hasher.prefix(&tokens[..tokens.len().min(longest as usize + hasher.lookahead())]);
         let begins_with =
             |prefix: &&PublicPrefix| blocks.get((prefix.blocks as usize).wrapping_sub(1)) == Some(&prefix.last);
         self.prefixes.values().filter(begins_with).map(end).max()
@@ -197,6 +198,16 @@ impl SharingGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_public_prefix_is_found_under_a_key_with_a_lookahead() {
+        let key = ModelKey { layout: "next1".into(), ..ModelKey::default() };
+        let salt = Salt::from_bytes([1; 32]);
+        let last = BlockHasher::new(&key.with_salt(salt.reveal())).prefix(&[7; 65])[0];
+        let prefixes = [("p".parse().unwrap(), PublicPrefix { blocks: 1, last })].into();
+        let group = SharingGroup { salt: Some(salt), prefixes };
+        assert_eq!([64, 100].map(|tokens| group.public_tokens(&key, &vec![7; tokens])), [None, Some(64)]);
+    }
 
     #[test]
     fn a_salt_is_shown_only_where_it_is_asked_for() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
-use weft_types::{BlockHash, BlockHasher, BlockSize, Chained, ModelKey};
+use weft_types::{BlockHash, BlockHasher, BlockSize, Chained, HitRule, ModelKey};
 
 #[derive(Deserialize)]
 struct Vectors {
@@ -91,5 +91,58 @@ proptest::proptest! {
         }
         prefix.extend(rest);
         proptest::prop_assert_eq!(prefix.hashes(), by_block(&hasher, &tokens, &BTreeMap::new()));
+    }
+}
+
+/// The hashes are those of `weft_kv.tails.slot_hash`.
+#[test]
+fn slots_are_numbered_through_the_tails_in_the_order_of_the_layout() {
+    let rule = HitRule::parse("l:tails2x16+1x1").unwrap();
+    let slots: Vec<_> = rule.slots(&[BlockHash::from_bytes([7; 32])], 1..=1).iter().map(ToString::to_string).collect();
+    let state = "07aac82864ec5bd4935dcb6d62b0afabfba102ea1240e8cb8063abf5eb6ba922";
+    let window = [
+        "d9e38b473502700d571476b369f9bfe8d287c24cf1a09a55781172b1fcd0613a",
+        "466f56a54a50a18e7a8e7141db28108037840b5f6275ca2925e9766884c138e3",
+    ];
+    assert_eq!(slots, [state, window[0], window[1]]);
+}
+
+#[test]
+fn a_malformed_rule_is_refused() {
+    let many = format!("tails{}", ["1x1"; 17].join("+"));
+    let tails = ["tails3", "tails0x1", "tails1x0", "tails1x1+", "tails1x1:tails1x1", "tails200x200", &many];
+    for layout in tails.into_iter().chain(["next0", "next65", "next1x", "next1:next1"]) {
+        assert!(HitRule::parse(layout).is_err(), "{layout}");
+    }
+    assert_eq!(HitRule::parse("nextgen:tailspin"), Ok(HitRule::default()));
+}
+
+#[test]
+fn the_longest_usable_prefix_is_found_whichever_tails_there_are() {
+    let rule = HitRule::parse("tails1x3+2x1").unwrap();
+    for stored in 0..1_u32 << 12 {
+        let state = |at: usize| stored >> at & 1 == 1;
+        let window = |at: usize| state(at + 6);
+        let expected = (1..=6_usize).rfind(|end| state(end - 1) && (end.saturating_sub(3)..*end).all(window));
+        let found = rule.usable(6, |at, tail| if *tail == rule.tails()[0] { state(at) } else { window(at) });
+        assert_eq!(found, expected.unwrap_or(0));
+    }
+}
+
+#[test]
+fn the_lookahead_is_the_last_extra_key() {
+    let tokens: Vec<u32> = (0..24).collect();
+    for (lookahead, blocks) in [(1, 5), (4, 5), (6, 4)] {
+        let layout = format!("l:next{lookahead}");
+        let hasher =
+            BlockHasher::new(&ModelKey { layout, block_tokens: BlockSize::new(4).unwrap(), ..ModelKey::default() });
+        let after = |block: usize| tokens[4 * block + 4..][..lookahead].iter().flat_map(|token| token.to_le_bytes());
+        let extra = (0..blocks).map(|block| (block, vec![after(block).collect()])).collect();
+        assert_eq!(hasher.prefix(&tokens), by_block(&hasher, &tokens[..4 * blocks], &extra));
+        let mut growing = hasher.growing_prefix();
+        for piece in tokens.chunks(3) {
+            growing.extend(piece);
+        }
+        assert_eq!(growing.hashes(), hasher.prefix(&tokens));
     }
 }

@@ -59,6 +59,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
         text("config", "router", ROUTER.trim_start()),
         text("config", "node", NODE.trim_start()),
         text("config", "metadata", METADATA.trim_start()),
+        text("layout", "tails", "vllm-2:host0of2:tails3x1+10x16:next1"),
         text("resp", "set-get-ping", REDIS),
         text("answer", "streamed", ANSWER),
         text("answer", "error", ERROR),
