@@ -5,7 +5,7 @@
 //!   event   { "type": "BlockStored", "block_hashes": …, … }                  vLLM from 0.24 on, SGLang
 //!         | [ "BlockStored", hashes, parent, tokens, block_size, lora_id, medium, lora_name, extra_keys, … ]      before
 //! ```
-//! Taken from vLLM 0.11 to 0.33 (`distributed/kv_events.py`) and SGLang 0.5.23 (`disaggregation/kv_events.py`). Fields
+//! Taken from vLLM 0.11 to 0.36 (`distributed/kv_events.py`) and SGLang 0.5.23 (`disaggregation/kv_events.py`). Fields
 //! and events that are not known are skipped, so that a later release's batches can be read.
 
 use std::fmt;
@@ -58,6 +58,8 @@ pub struct BlockStored {
     pub group: Option<u32>,
     /// Kind of attention of the group, if the engine reports it.
     pub spec_kind: Option<String>,
+    /// For each block, the tokens after it that its name covers. Empty if names cover none.
+    pub lookahead: Vec<Vec<u32>>,
 }
 
 /// Blocks that were removed from one tier.
@@ -165,6 +167,7 @@ impl<'de> Deserialize<'de> for EngineEvent {
                         "cache_salt" => fields.cache_salt = map.next_value()?,
                         "group_idx" => fields.group = map.next_value()?,
                         "kv_cache_spec_kind" => fields.spec_kind = map.next_value()?,
+                        "lookahead_token_ids" => fields.lookahead = map.next_value::<Option<_>>()?.unwrap_or_default(),
                         _ => _ = map.next_value::<IgnoredAny>()?,
                     }
                 }

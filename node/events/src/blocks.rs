@@ -7,6 +7,9 @@
 //! ```
 //! An engine block is identified by the engine's name for it, which stands for its tokens and all before them. Its
 //! entry is kept while the block is resident, or while another engine block of one of its weft blocks is.
+//!
+//! If hashes cover a lookahead ([`weft_types::HitRule`]) and events do not state it, W is hashed when the engine block
+//! after d is stored.
 
 use std::sync::Arc;
 
@@ -94,9 +97,35 @@ impl SoFar {
         Self { hasher, after, parts: Vec::new(), tokens: Vec::new(), extra: Vec::new() }
     }
 
+    /// Hashes the weft block, if its tokens and its lookahead are known. `following`: tokens after its last engine block.
+    fn hash(&self, following: &[u32]) -> Option<Chained> {
+        let (own, surplus) = self.tokens.split_at_checked(self.hasher.block_size().tokens())?;
+        let lookahead = self.hasher.lookahead();
+        if surplus.len() + following.len() < lookahead {
+            return None;
+        }
+        let mut extra = self.extra.clone();
+        if lookahead > 0 {
+            extra.push(surplus.iter().chain(following).take(lookahead).flat_map(|token| token.to_le_bytes()).collect());
+        }
+        Some(self.hasher.block(&self.after, own, &extra))
+    }
+
+    /// Tokens beyond the weft block, which were awaited for its lookahead.
+    fn surplus(&self) -> &[u32] {
+        self.tokens.get(self.hasher.block_size().tokens()..).unwrap_or_default()
+    }
+
+    /// The engine blocks, of `size` tokens, of the weft block and of the surplus. An adopted one may be in both.
+    fn split_parts(&self, size: usize) -> (&[EngineHash], &[EngineHash]) {
+        let own = self.parts.len().saturating_sub(self.surplus().len() / size);
+        (self.parts.get(..own.max(1)).unwrap_or_default(), &self.parts[own..])
+    }
+
     /// Begins the weft block after this one, which is `whole`.
-    fn next(&self, whole: Chained) -> Self {
-        Self::begin(Arc::clone(&self.hasher), whole)
+    fn next(&self, whole: Chained, size: usize) -> Self {
+        let (_, parts) = self.split_parts(size);
+        Self { parts: parts.to_vec(), tokens: self.surplus().to_vec(), ..Self::begin(Arc::clone(&self.hasher), whole) }
     }
 }
 
@@ -198,7 +227,7 @@ impl DeviceBlocks {
         let begin = match stored.parent {
             None => SoFar::begin(self.hasher(salt(stored)), Chained::ROOT),
             Some(parent) => match self.engine.get(&parent) {
-                Some(EngineBlock { ends: Some(whole), so_far, .. }) => so_far.next(*whole),
+                Some(EngineBlock { ends: Some(whole), so_far, .. }) => so_far.next(*whole, size),
                 Some(EngineBlock { so_far, .. }) => so_far.clone(),
                 None => {
                     self.left_out.orphans += blocks as u64;
@@ -227,9 +256,9 @@ impl DeviceBlocks {
                 self.left_out.beyond_bound += (blocks - number) as u64;
                 return;
             }
-            if so_far.tokens.len() == weft_size {
-                let whole = self.complete(*hash, &so_far, changes);
-                so_far = so_far.next(whole);
+            if let Some(whole) = so_far.hash(stored.lookahead.get(number).map_or(&[], Vec::as_slice)) {
+                self.complete(*hash, whole, so_far.split_parts(size).0, changes);
+                so_far = so_far.next(whole, size);
             }
         }
     }
@@ -241,11 +270,11 @@ impl DeviceBlocks {
         let mut so_far = SoFar::begin(self.hasher(salt), Chained::ROOT);
         let mut ends = None;
         let mut part_of = Vec::new();
-        let wholes = prefix.chunks_exact(self.key.block_tokens.tokens());
-        so_far.tokens = wholes.remainder().to_vec();
-        for tokens in wholes {
-            let whole = so_far.hasher.block(&so_far.after, tokens, &[]);
-            (so_far.after, ends) = (whole, Some(whole));
+        for tokens in prefix.chunks(size) {
+            so_far.tokens.extend_from_slice(tokens);
+            let Some(whole) = so_far.hash(&[]) else { continue };
+            so_far = so_far.next(whole, size);
+            ends = Some(whole);
             if !self.weft.contains_key(&whole.hash) {
                 self.weft.insert(whole.hash, WeftBlock { parts: vec![block], missing: 0 });
                 part_of.push(whole.hash);
@@ -288,9 +317,8 @@ impl DeviceBlocks {
         true
     }
 
-    /// Completes a weft block, of which the last engine block has been stored, and returns it.
-    fn complete(&mut self, last: EngineHash, so_far: &SoFar, changes: &mut Vec<BlockChange>) -> Chained {
-        let chained = so_far.hasher.block(&so_far.after, &so_far.tokens, &so_far.extra);
+    /// Completes a weft block, of which `last` has brought the last token that its hash covers.
+    fn complete(&mut self, last: EngineHash, chained: Chained, parts: &[EngineHash], changes: &mut Vec<BlockChange>) {
         let whole = chained.hash;
         let before = self.engine.get_mut(&last).and_then(|block| block.ends.replace(chained));
         // A name stands for one run of tokens. If the engine gives it to another run, the weft block of the first is
@@ -303,10 +331,15 @@ impl DeviceBlocks {
         }
         // The block was stored again, or under another name.
         if self.weft.contains_key(&whole) {
-            return chained;
+            return;
+        }
+        // With a lookahead, the same parts make another weft block for each continuation.
+        if self.weft.len() >= Self::ENGINE_BLOCKS_MAX {
+            self.left_out.beyond_bound += 1;
+            return;
         }
         let mut missing = 0;
-        for part in &so_far.parts {
+        for part in parts {
             match self.engine.get_mut(part) {
                 Some(block) => {
                     block.part_of.push(whole);
@@ -317,11 +350,10 @@ impl DeviceBlocks {
                 None => missing += 1,
             }
         }
-        self.weft.insert(whole, WeftBlock { parts: so_far.parts.clone(), missing });
+        self.weft.insert(whole, WeftBlock { parts: parts.to_vec(), missing });
         if missing == 0 {
             changes.push(BlockChange::Stored(whole));
         }
-        chained
     }
 
     fn remove(&mut self, removed: &BlockRemoved, changes: &mut Vec<BlockChange>) {

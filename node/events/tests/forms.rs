@@ -124,3 +124,11 @@ fn unknown_events_are_named_and_malformed_batches_are_refused() {
     }
     Batch::decode(&[]).unwrap_err();
 }
+
+#[test]
+fn vllm_may_state_the_lookahead_of_each_block() {
+    for (stated, lookahead) in [(json!([[3], [5]]), vec![vec![3], vec![5]]), (json!(null), Vec::new())] {
+        let batch = json!([1.5, [{"type": "BlockStored", "lookahead_token_ids": stated}]]);
+        assert_eq!(event(batch), EngineEvent::BlockStored(BlockStored { lookahead, ..BlockStored::default() }));
+    }
+}

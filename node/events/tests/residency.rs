@@ -318,3 +318,21 @@ fn an_event_without_blocks_shows_nothing() {
     device.apply(EngineEvent::BlockStored(next), &[], &mut changes);
     assert_eq!(changes, []);
 }
+
+#[test]
+fn a_lookahead_is_taken_from_the_event_or_from_the_next_block() {
+    let key = ModelKey { layout: "l:next1".to_owned(), ..key("") };
+    let hashes = BlockHasher::new(&key).prefix(&TOKENS);
+    let both = [BlockChange::Stored(hashes[0]), BlockChange::Stored(hashes[1])];
+    let lookahead = (1..=8).map(|block| vec![TOKENS[block * ENGINE]]).collect();
+    let stated = BlockStored { lookahead, ..stored(&TOKENS[..16], 0) };
+    assert_eq!(apply(&mut DeviceBlocks::new(key.clone()), EngineEvent::BlockStored(stated)), both);
+
+    let mut device = DeviceBlocks::new(key);
+    assert_eq!(apply(&mut device, EngineEvent::BlockStored(stored(&TOKENS[..8], 0))), []);
+    assert_eq!(apply(&mut device, EngineEvent::BlockStored(stored(&TOKENS[..10], 4))), both[..1]);
+    assert_eq!(apply(&mut device, EngineEvent::BlockStored(stored(&TOKENS, 5))), both[1..]);
+    let names = stored(&TOKENS, 0).block_hashes;
+    assert_eq!(apply(&mut device, removed(&names[4..5])), [BlockChange::Removed(hashes[1])]);
+    assert_eq!(apply(&mut device, removed(&names[3..4])), [BlockChange::Removed(hashes[0])]);
+}
