@@ -18,6 +18,7 @@ from pathlib import Path
 
 from weft_kv import BlockHasher, Client, Contract
 from weft_kv._native import Identity, ValueClient
+from weft_kv.tails import slot_hash
 
 BLOCK_BYTES = 10_000
 BLOCKS = 12
@@ -49,6 +50,23 @@ def becomes(client: Client, *, attached: bool) -> None:
 
 def rows(count: int, seed: int) -> bytearray:
     return bytearray((seed + row * 131 + at * 7 + at // 251) % 256 for row in range(count) for at in range(BLOCK_BYTES))
+
+
+class Tails(unittest.TestCase):
+    def test_a_lookup_ends_at_the_last_block_with_its_tail(self):
+        client = attached(SOCKETS[0], "tails", layout="test:tails2x1")
+        self.addCleanup(client.close)
+        blocks = BlockHasher(contract(layout="test:tails2x1")).hash(list(range(5 * 64)))
+        client.store([*blocks[:4], slot_hash(blocks[1], 0), slot_hash(blocks[1], 1), slot_hash(blocks[3], 0)], rows(7, 1))
+        lookup = client.lookup_usable(blocks, 5.0)
+        self.assertTrue(lookup.wait(30))
+        self.assertEqual((len(lookup), lookup.matched), (2, 4))
+        lookup.release()
+        self.assertEqual((len(lookup), lookup.matched), (0, 0))
+
+    def test_a_malformed_rule_is_refused(self):
+        with self.assertRaisesRegex(ValueError, "invalid tails"):
+            contract(layout="test:tails2x")
 
 
 class Hashes(unittest.TestCase):
@@ -200,10 +218,10 @@ class Identities(unittest.TestCase):
         self.assertIsNone(old.inherits)
         old.close()
         heir = self.identified(SOCKETS[1], "py-heir", "a")
-        self.assertIs(heir.inherits, True)
-        self.assertIs(self.identified(SOCKETS[0], "py-rival", "b").inherits, False)
+        self.assertEqual(heir.inherits, True)
+        self.assertEqual(self.identified(SOCKETS[0], "py-rival", "b").inherits, False)
         heir.identify(Identity("c", {}, may_inherit=False))
-        self.assertIs(heir.inherits, False)
+        self.assertEqual(heir.inherits, False)
 
     def test_only_misuse_raises(self):
         client = Client("/nonexistent/engine.sock", contract(), endpoint="py-none", url="http://127.0.0.1:1")

@@ -103,6 +103,9 @@ class Lookup:
     def wait(self, seconds: float) -> bool:
         """Wait for the answer for at most ``seconds``. Returns whether it has arrived."""
     def __len__(self) -> int: ...
+    @property
+    def matched(self) -> int:
+        """Leading blocks that exist anywhere, with or without tails: 0 before the answer, and after the release."""
     def copy_into(self, out: Buffer, first: int, count: int) -> int:
         """Copy ``count`` blocks from number ``first`` on into ``out``, a row for each. Returns how many were copied."""
     def release(self) -> None:
@@ -137,6 +140,8 @@ class Client:
         """Why it has never been attached; ``None`` once it has."""
     def lookup(self, blocks: Iterable[bytes], deadline: float) -> Lookup:
         """Pin the longest leading run of ``blocks``, within ``deadline`` seconds. Returns at once."""
+    def lookup_usable(self, blocks: Iterable[bytes], deadline: float) -> Lookup:
+        """As ``lookup``, for ``blocks`` from token 0: pin the longest prefix that has the contract's tails, and these."""
     def load(self, blocks: Iterable[bytes], out: Buffer, deadline: float) -> int:
         """Load the longest leading run of ``blocks`` into ``out``, a row for each. Returns how many were loaded."""
     def store(self, blocks: Iterable[bytes], rows: Buffer) -> Stored:

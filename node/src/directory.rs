@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use weft_metadata_client::{MetadataClient, MetadataError};
 use weft_types::{HolderKey, Incarnation, IndexKey, NodeId, Tier};
@@ -51,6 +51,16 @@ pub(crate) trait Directory: fmt::Debug + Send + Sync {
         prefix: &'a [IndexKey],
         deadline: Duration,
     ) -> BoxFuture<'a, Result<Vec<PeerHolder>, MetadataError>>;
+
+    /// For each of these blocks, whether any peer holds it.
+    fn held<'a>(
+        &'a self,
+        blocks: &'a [IndexKey],
+        deadline: Duration,
+    ) -> BoxFuture<'a, Result<Vec<bool>, MetadataError>> {
+        let is_held = move |block| async move { Ok(!self.holders(block, deadline).await?.is_empty()) };
+        Box::pin(try_join_all(blocks.chunks(1).map(is_held)))
+    }
 }
 
 /// The directory of the metadata group. Addresses of nodes are cached, and fetched again when a node turns up with an
@@ -124,6 +134,20 @@ impl Directory for MetadataDirectory {
         deadline: Duration,
     ) -> BoxFuture<'a, Result<Vec<PeerHolder>, MetadataError>> {
         Box::pin(self.ask(prefix, deadline))
+    }
+
+    fn held<'a>(
+        &'a self,
+        blocks: &'a [IndexKey],
+        deadline: Duration,
+    ) -> BoxFuture<'a, Result<Vec<bool>, MetadataError>> {
+        let ask = move |blocks: &'a [IndexKey]| async move {
+            let nowhere = self.metadata.last_copies(&self.me, blocks, deadline).await?;
+            let held = (0..).take(blocks.len()).map(|at| nowhere.binary_search(&at).is_err());
+            Ok::<Vec<_>, MetadataError>(held.collect())
+        };
+        let answers = try_join_all(blocks.chunks(MetadataClient::LAST_COPIES_MAX).map(ask));
+        Box::pin(async move { Ok(answers.await?.concat()) })
     }
 }
 

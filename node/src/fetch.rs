@@ -29,6 +29,7 @@ mod retrieve;
 mod shares;
 mod sink;
 mod streams;
+mod usable;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

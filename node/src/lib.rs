@@ -41,6 +41,7 @@ mod fetch;
 mod fixtures;
 mod handover;
 mod heirs;
+mod hit;
 mod identities;
 mod inspect;
 mod inventory;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Handle, Runtime};
-use weft_node_client::{AttachConfig, LoadedBlock, NodeClient};
+use weft_node_client::{AttachConfig, LoadedBlock, LoadedPrefix, NodeClient};
 use weft_types::{BlockHash, Incarnation, Owner, TenantId};
 
 use crate::attachment::Attachment;
@@ -152,16 +152,14 @@ impl Client {
     /// Pins the longest leading run of `blocks` that the node has or fetches from others within `deadline` seconds.
     /// Returns at once.
     fn lookup(&self, blocks: &Bound<'_, PyAny>, deadline: f64) -> PyResult<Lookup> {
-        let blocks = hashes::from_python(blocks)?;
         let deadline = duration(deadline)?;
-        let answer = Arc::<PendingBlocks>::default();
-        let Some(client) = self.if_attached().filter(|_| !blocks.is_empty()) else {
-            answer.put(Vec::new());
-            return Ok(Lookup::new(answer, None, self.block_bytes));
-        };
-        let put = Arc::clone(&answer);
-        let task = self.handle.spawn(async move { put.put(client.load(&blocks, deadline).await) });
-        Ok(Lookup::new(answer, Some(task.abort_handle()), self.block_bytes))
+        self.begin_lookup(blocks, move |client, blocks| async move { client.load(&blocks, deadline).await.into() })
+    }
+
+    /// As `lookup`, for `blocks` from token 0: pins the longest prefix that has the tails of the contract, and these.
+    fn lookup_usable(&self, blocks: &Bound<'_, PyAny>, deadline: f64) -> PyResult<Lookup> {
+        let deadline = duration(deadline)?;
+        self.begin_lookup(blocks, move |client, blocks| async move { client.load_usable(&blocks, deadline).await })
     }
 
     /// Loads the longest leading run of `blocks` into `out`, a buffer of as many rows, within `deadline` seconds.
@@ -307,6 +305,24 @@ impl Client {
         let Some(client) = self.if_attached() else { return Stored::none_of(blocks) };
         let done = client.wait_for(client.store_together(blocks, fill));
         done.into()
+    }
+
+    /// Runs `load` in the background.
+    fn begin_lookup<F: Future<Output = LoadedPrefix> + Send + 'static>(
+        &self,
+        blocks: &Bound<'_, PyAny>,
+        load: impl FnOnce(AttachedClient, Vec<BlockHash>) -> F,
+    ) -> PyResult<Lookup> {
+        let blocks = hashes::from_python(blocks)?;
+        let answer = Arc::<PendingBlocks>::default();
+        let Some(client) = self.if_attached().filter(|_| !blocks.is_empty()) else {
+            answer.put(LoadedPrefix::default());
+            return Ok(Lookup::new(answer, None, self.block_bytes));
+        };
+        let put = Arc::clone(&answer);
+        let loading = load(client, blocks);
+        let task = self.handle.spawn(async move { put.put(loading.await) });
+        Ok(Lookup::new(answer, Some(task.abort_handle()), self.block_bytes))
     }
 
     fn bytes_of(&self, blocks: &[BlockHash]) -> PyResult<usize> {

@@ -2,7 +2,7 @@
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use weft_types::{BlockSize, ModelKey, Part};
+use weft_types::{BlockSize, HitRule, ModelKey, Part};
 
 /// What engines must have in common to share KV bytes: model, weights, layout, block size, and which ranks have which
 /// part of a block.
@@ -31,6 +31,7 @@ impl Contract {
                 "a block has no parts, or a part of 0 bytes: expected the size of each part",
             ));
         }
+        HitRule::parse(&layout).map_err(|error| PyValueError::new_err(error.to_string()))?;
         let model_key = ModelKey { model, revision, adapter: String::new(), salt: String::new(), layout, block_tokens };
         let parts = parts.into_iter().map(|(bytes, ranks)| Part { bytes, ranks }).collect();
         Ok(Self { inner: weft_types::Contract { model_key, parts, aliases, ..Default::default() } })

@@ -8,7 +8,7 @@ use parking_lot::{Condvar, Mutex};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use tokio::task::AbortHandle;
-use weft_node_client::LoadedBlock;
+use weft_node_client::{LoadedBlock, LoadedPrefix};
 
 use crate::buffer::Writable;
 
@@ -36,15 +36,18 @@ struct State {
     done: bool,
     /// Copies that are still running share them.
     blocks: Vec<Arc<LoadedBlock>>,
+    /// Only pinned: ranks look up their own slots.
+    _tails: Vec<LoadedBlock>,
+    matched: usize,
 }
 
 impl PendingBlocks {
     /// Sets the answer, unless the lookup was released: its aborted task may still get here.
-    pub(crate) fn put(&self, blocks: Vec<LoadedBlock>) {
+    pub(crate) fn put(&self, LoadedPrefix { blocks, tails, matched }: LoadedPrefix) {
         let blocks = blocks.into_iter().map(Arc::new).collect();
         let mut state = self.state.lock();
         if !state.done {
-            *state = State { done: true, blocks };
+            *state = State { done: true, blocks, _tails: tails, matched };
             self.answered.notify_all();
         }
     }
@@ -80,6 +83,12 @@ impl Lookup {
         self.answer.state.lock().blocks.len()
     }
 
+    /// Number of leading blocks that exist anywhere, with or without tails: 0 before the answer, and after the release.
+    #[getter]
+    fn matched(&self) -> usize {
+        self.answer.state.lock().matched
+    }
+
     /// Copies `count` blocks from number `first` on into `out`, a buffer of as many rows. Returns how many were copied:
     /// fewer if the lookup was released meanwhile.
     fn copy_into(&self, py: Python<'_>, out: &Bound<'_, PyAny>, first: usize, count: usize) -> PyResult<usize> {
@@ -96,7 +105,7 @@ impl Lookup {
         if let Some(task) = &self.task {
             task.abort();
         }
-        *self.answer.state.lock() = State { done: true, blocks: Vec::new() };
+        *self.answer.state.lock() = State { done: true, ..State::default() };
         self.answer.answered.notify_all();
     }
 }

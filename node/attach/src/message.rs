@@ -9,6 +9,7 @@
 //! | [`Reserve`] | [`Reserved`] |
 //! | [`Commit`] | [`Committed`] |
 //! | [`Load`] | [`Loaded`] |
+//! | [`Load`] as [`Kind::LoadUsable`] | [`LoadedUsable`] |
 //! | [`Release`], [`Touch`], [`DeviceChanged`], [`Replace`], [`Prefill`], [`Revise`], [`Counts`], [`Mismatch`] | none |
 //! | [`Identify`] | [`Identified`], without a call number |
 //! | [`Off`] | [`ServingQuery`], which the engine may answer with [`Serving`] |
@@ -27,7 +28,7 @@ use crate::{Frame, Geometry, Identity, SlotIndex, hashes};
 /// ([`codec::appended`]), increments it, and uses the addition only with peers that understand it: an engine's hello
 /// has the oldest version that the engine can work with, and the node's welcome the newest that the node understands.
 ///
-/// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`] and [`ServingQuery`].
+/// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`], [`ServingQuery`] and [`Kind::LoadUsable`].
 pub const VERSION: u16 = 3;
 
 /// Oldest version that engines of this release can work with.
@@ -91,6 +92,10 @@ pub enum Kind {
     ServingQuery = 24,
     /// What an engine that runs without weft serves.
     Serving = 25,
+    /// Asks for the longest usable prefix of blocks that begin at token 0.
+    LoadUsable = 26,
+    /// The longest usable prefix, pinned with its tails.
+    LoadedUsable = 27,
 }
 
 /// ID of an attachment, composed of the daemon's boot counter and a count. It is never reused.
@@ -230,6 +235,17 @@ pub struct Load {
 pub struct Loaded {
     /// From the first requested block on, without gaps.
     pub blocks: Vec<LoadedSlot>,
+}
+
+/// Answer to [`Kind::LoadUsable`]: what a hit needs by the contract's [`weft_types::HitRule`], each slot pinned once.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LoadedUsable {
+    /// From token 0, without gaps.
+    pub blocks: Vec<LoadedSlot>,
+    /// Slots of the tails at their end.
+    pub tails: Vec<LoadedSlot>,
+    /// Number of leading blocks that exist anywhere, with or without tails.
+    pub matched: u32,
 }
 
 /// One block of the run.
@@ -462,6 +478,7 @@ messages! {
         Counts: Counts,
         Mismatch: Mismatch,
         Serving: Serving,
+        LoadUsable: Load,
     }
 }
 
@@ -477,5 +494,6 @@ messages! {
         Draining: Draining,
         Identified: Identified,
         ServingQuery: ServingQuery,
+        LoadedUsable: LoadedUsable,
     }
 }

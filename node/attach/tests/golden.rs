@@ -4,9 +4,9 @@
 
 use weft_attach::{
     AttachmentId, Commit, CommitSlot, Committed, Counts, Detach, DeviceChanged, Draining, Geometry, Hello, Identified,
-    Identify, Identity, Join, Load, Loaded, LoadedSlot, Mismatch, Off, Prefill, Refused, Release, Replace, Reserve,
-    Reserved, ReservedBlock, Revise, Serving, ServingQuery, SlotIndex, SlotRef, Source, ToEngine, ToNode, Touch,
-    UnidentifiedReason, Welcome,
+    Identify, Identity, Join, Load, Loaded, LoadedSlot, LoadedUsable, Mismatch, Off, Prefill, Refused, Release,
+    Replace, Reserve, Reserved, ReservedBlock, Revise, Serving, ServingQuery, SlotIndex, SlotRef, Source, ToEngine,
+    ToNode, Touch, UnidentifiedReason, Welcome,
 };
 use weft_types::{BlockHash, Checksum, Contract, Incarnation, ModelKey, Owner, Part};
 
@@ -196,6 +196,16 @@ fn an_engine_without_weft_says_what_it_serves() {
 }
 
 #[test]
+fn a_usable_prefix() {
+    let load = Load { blocks: vec![hash(0x11)], deadline_us: 9, owner: Owner::from_bytes([0xbb; 8]) };
+    to_node(&ToNode::LoadUsable(load), 26, &format!("20 {} 09 bbbbbbbbbbbbbbbb -- as a load", "11".repeat(32)));
+    let blocks = vec![LoadedSlot { slot: slot(5, 6), source: Source::Host }];
+    let tails = vec![LoadedSlot { slot: slot(7, 8), source: Source::Peer }];
+    let loaded = ToEngine::LoadedUsable(LoadedUsable { blocks, tails, matched: 2 });
+    to_engine(&loaded, 27, "01 050600  01 070803  02 -- one block, one slot of a tail, matched");
+}
+
+#[test]
 fn an_unknown_kind_is_told_apart_from_invalid_bytes() {
     assert!(ToNode::decode(999, &[]).unwrap().is_none());
     assert!(ToEngine::decode(4, &[]).unwrap().is_none(), "an engine expects no Reserve");
@@ -209,7 +219,7 @@ fn an_unknown_kind_is_told_apart_from_invalid_bytes() {
 
 proptest::proptest! {
     #[test]
-    fn invalid_bytes_never_panic(kind in 0u16..26, bytes: Vec<u8>) {
+    fn invalid_bytes_never_panic(kind in 0u16..28, bytes: Vec<u8>) {
         let _ = ToNode::decode(kind, &bytes);
         let _ = ToEngine::decode(kind, &bytes);
     }

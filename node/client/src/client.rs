@@ -14,10 +14,13 @@ use crate::link::{ClientState, Link, node_micros};
 use crate::replace;
 use crate::store::{self, Fill, Stored};
 use crate::supervisor::supervise;
-use crate::{AttachError, IdentityReport, LoadedBlock};
+use crate::{AttachError, IdentityReport, LoadedBlock, LoadedPrefix};
 
 /// Longest wait of a new client for the answer to its identity: longer than a node takes to give up on its peers.
 const IDENTIFIED_WAIT: Duration = Duration::from_secs(5);
+
+/// Oldest version of the socket's protocol that has [`ToNode::LoadUsable`].
+const TAILS_SINCE: u16 = 3;
 
 /// How to attach.
 #[derive(Clone, Debug)]
@@ -46,6 +49,7 @@ pub struct NodeClient {
     link: Arc<ArcSwapOption<Link>>,
     state: Arc<ClientState>,
     deadline: Duration,
+    has_tails: bool,
     owner: Owner,
     stop: CancellationToken,
     _stop_when_dropped: Arc<DropGuard>,
@@ -84,10 +88,11 @@ impl NodeClient {
         let link = Arc::new(ArcSwapOption::new(Some(link)));
         let stop = CancellationToken::new();
         let deadline = config.deadline;
+        let has_tails = config.contract.model_key.hit_rule().has_tails();
         tokio::spawn(supervise(config, Arc::clone(&state), Arc::downgrade(&link), stop.clone()));
         let guard = Arc::new(stop.clone().drop_guard());
         _ = tokio::time::timeout(IDENTIFIED_WAIT, state.identity.settled()).await;
-        Ok(Self { link, state, deadline, owner: Owner::NOBODY, stop, _stop_when_dropped: guard })
+        Ok(Self { link, state, deadline, has_tails, owner: Owner::NOBODY, stop, _stop_when_dropped: guard })
     }
 
     /// The same attachment, for blocks of this owner, to which their memory is accounted. Without this call, blocks
@@ -107,26 +112,30 @@ impl NodeClient {
     /// is an empty answer. Requests at most the first 16,384 blocks of a prefix.
     pub async fn load(&self, blocks: &[BlockHash], deadline: Duration) -> Vec<LoadedBlock> {
         let Some(link) = self.live().filter(|_| !blocks.is_empty()) else { return Vec::new() };
-        let blocks = &blocks[..blocks.len().min(BLOCKS_PER_MESSAGE_MAX)];
-        let load = Load { blocks: blocks.to_vec(), deadline_us: node_micros(deadline), owner: self.owner };
-        let Some(ToEngine::Loaded(loaded)) = link.call(&ToNode::Load(load), deadline).await else { return Vec::new() };
-        let mut run = Vec::with_capacity(loaded.blocks.len());
-        let mut answers = loaded.blocks.into_iter();
-        for block in answers.by_ref().take(blocks.len()) {
-            match link.region().read(block.slot.slot) {
-                Ok(reader) => run.push(LoadedBlock::new(Arc::clone(&link), reader, block.slot, block.source)),
-                Err(error) => {
-                    tracing::error!(%error,
-                        "the daemon returned a slot that this process is writing to: treating the block as a miss");
-                    link.release(block.slot);
-                    break;
-                }
-            }
+        match link.call(&ToNode::Load(self.load_of(blocks, deadline)), deadline).await {
+            Some(ToEngine::Loaded(loaded)) => LoadedBlock::run(&link, loaded.blocks, blocks.len()),
+            _ => Vec::new(),
         }
-        for block in answers {
-            link.release(block.slot);
+    }
+
+    /// Pins the longest usable prefix of `blocks`, which begin at token 0, with its tails ([`weft_types::HitRule`]). For a
+    /// contract without tails, this is [`Self::load`]. With tails, it is a miss at a node that does not know them.
+    pub async fn load_usable(&self, blocks: &[BlockHash], deadline: Duration) -> LoadedPrefix {
+        if !self.has_tails {
+            return self.load(blocks, deadline).await.into();
         }
-        run
+        let Some(link) = self.live().filter(|link| link.version() >= TAILS_SINCE) else {
+            return LoadedPrefix::default();
+        };
+        match link.call(&ToNode::LoadUsable(self.load_of(blocks, deadline)), deadline).await {
+            Some(ToEngine::LoadedUsable(loaded)) => LoadedPrefix::new(&link, loaded, blocks.len()),
+            _ => LoadedPrefix::default(),
+        }
+    }
+
+    fn load_of(&self, blocks: &[BlockHash], deadline: Duration) -> Load {
+        let blocks = blocks[..blocks.len().min(BLOCKS_PER_MESSAGE_MAX)].to_vec();
+        Load { blocks, deadline_us: node_micros(deadline), owner: self.owner }
     }
 
     /// Stores the blocks the node lacks: reserve → `fill(position in blocks, slot bytes)` → commit with checksum.

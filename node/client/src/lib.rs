@@ -36,7 +36,7 @@ mod supervisor;
 pub use client::{AttachConfig, NodeClient};
 pub use error::AttachError;
 pub use identity::IdentityReport;
-pub use loaded::LoadedBlock;
+pub use loaded::{LoadedBlock, LoadedPrefix};
 pub use off::report_off;
 pub use store::Stored;
 pub use weft_attach::{Identity, Serving, Source as LoadSource, UnidentifiedReason};

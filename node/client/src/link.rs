@@ -131,6 +131,11 @@ impl Link {
         link
     }
 
+    /// Version of the socket's protocol that the node understands.
+    pub(crate) fn version(&self) -> u16 {
+        self.version
+    }
+
     /// The shared memory.
     pub(crate) fn region(&self) -> &Arc<Region> {
         &self.region
@@ -189,6 +194,11 @@ impl Link {
     pub(crate) fn undo(&self, answer: &ToEngine) {
         match answer {
             ToEngine::Loaded(loaded) => loaded.blocks.iter().for_each(|block| self.release(block.slot)),
+            ToEngine::LoadedUsable(loaded) => {
+                for block in loaded.blocks.iter().chain(&loaded.tails) {
+                    self.release(block.slot);
+                }
+            }
             ToEngine::Reserved(reserved) => self.give_up(granted(&reserved.blocks)),
             _ => {}
         }

@@ -1,8 +1,8 @@
-//! A loaded block: pinned, readable in place.
+//! Loaded blocks: pinned, readable in place.
 
 use std::sync::Arc;
 
-use weft_attach::{Region, SlotReader, SlotRef, Source};
+use weft_attach::{LoadedSlot, LoadedUsable, Region, SlotReader, SlotRef, Source};
 
 use crate::link::Link;
 
@@ -17,9 +17,54 @@ pub struct LoadedBlock {
     source: Source,
 }
 
+/// A usable prefix.
+#[derive(Debug, Default)]
+pub struct LoadedPrefix {
+    /// From token 0.
+    pub blocks: Vec<LoadedBlock>,
+    /// Slots of the tails at their end, in the order of [`weft_types::HitRule::slots`].
+    pub tails: Vec<LoadedBlock>,
+    /// Number of leading blocks that exist anywhere, with or without tails.
+    pub matched: usize,
+}
+
+impl LoadedPrefix {
+    /// Takes the answer to a request for `asked` blocks: all of it, or nothing.
+    pub(crate) fn new(link: &Arc<Link>, answer: LoadedUsable, asked: usize) -> Self {
+        let slots = answer.blocks.len() + answer.tails.len();
+        let blocks = LoadedBlock::run(link, answer.blocks, asked);
+        let tails = LoadedBlock::run(link, answer.tails, slots);
+        match blocks.len() + tails.len() == slots {
+            true => Self { blocks, tails, matched: asked.min(answer.matched as usize) },
+            false => Self::default(),
+        }
+    }
+}
+
+impl From<Vec<LoadedBlock>> for LoadedPrefix {
+    fn from(blocks: Vec<LoadedBlock>) -> Self {
+        Self { matched: blocks.len(), blocks, tails: Vec::new() }
+    }
+}
+
 impl LoadedBlock {
-    pub(crate) fn new(link: Arc<Link>, reader: SlotReader, slot: SlotRef, source: Source) -> Self {
-        Self { link, reader: Some(reader), slot, source }
+    /// Takes up to `max` leading slots of an answer, as far as they can be read, and releases the others.
+    pub(crate) fn run(link: &Arc<Link>, slots: Vec<LoadedSlot>, max: usize) -> Vec<Self> {
+        let mut run = Vec::with_capacity(slots.len());
+        for &LoadedSlot { slot, source } in slots.iter().take(max) {
+            match link.region().read(slot.slot) {
+                Ok(reader) => run.push(Self { link: Arc::clone(link), reader: Some(reader), slot, source }),
+                Err(error) => {
+                    tracing::error!(%error,
+                        "the daemon returned a slot that this process is writing to: treating the block as a miss");
+                    break;
+                }
+            }
+        }
+        for block in &slots[run.len()..] {
+            link.release(block.slot);
+        }
+        run
     }
 
     /// The block's bytes, read-only, valid while this lives.

@@ -227,15 +227,28 @@ impl Fetcher {
 
     /// Peers that have leading blocks of the span, according to the directory.
     async fn holders(&self, remote: &Remote, span: &[BlockHash], deadline: Instant) -> Vec<PeerHolder> {
-        if span.is_empty() || !remote.peers.directory_allows() {
+        if span.is_empty() {
             return Vec::new();
         }
         let keys: Vec<_> = span.iter().map(BlockHash::index_key).collect();
+        self.ask_directory(remote, deadline, |patience| remote.directory.holders(&keys, patience)).await
+    }
+
+    /// Asks the directory, unless it has just failed. Without an answer, the result is empty.
+    pub(super) async fn ask_directory<T, F: Future<Output = Result<Vec<T>, MetadataError>>>(
+        &self,
+        remote: &Remote,
+        deadline: Instant,
+        ask: impl FnOnce(Duration) -> F,
+    ) -> Vec<T> {
+        if !remote.peers.directory_allows() {
+            return Vec::new();
+        }
         let patience = self.timeouts.lookup.min(deadline.saturating_duration_since(Instant::now()));
-        let error = match remote.directory.holders(&keys, patience).await {
-            Ok(holders) => {
+        let error = match ask(patience).await {
+            Ok(answer) => {
                 remote.peers.directory_answered();
-                return holders;
+                return answer;
             }
             Err(error) => error,
         };

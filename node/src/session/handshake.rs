@@ -12,7 +12,7 @@ use weft_attach::{
     AttachmentId, FrameError, PeerProcess, Refused, ToEngine, ToNode, VERSION, Welcome, recv_with_descriptors,
     send_with_descriptors,
 };
-use weft_types::{Contract, EndpointId, EndpointSpec, PartId};
+use weft_types::{Contract, EndpointId, EndpointSpec, HitRule, PartId};
 
 use super::identity::SessionIdentity;
 use super::refusals::Refusal;
@@ -261,6 +261,7 @@ fn check(shared: &Shared, newcomer: &Newcomer) -> Result<PartId, SessionError> {
     if !key.adapter.is_empty() || !key.salt.is_empty() {
         return Err(refused("the contract contains an adapter or a salt: leave both empty".to_owned(), false));
     }
+    HitRule::parse(&key.layout).map_err(|error| refused(error.to_string(), false))?;
     if shared.draining.is_cancelled() {
         // An engine that is refused releases its memory, which the next daemon wants to take over.
         return Err(SessionError::Stopped);

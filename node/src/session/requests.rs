@@ -10,8 +10,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use weft_attach::{
-    Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, Loaded, LoadedSlot, Replace, Reserve, Reserved,
-    ReservedBlock, Revise, Source, ToEngine, ToNode,
+    Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, Loaded, LoadedSlot, LoadedUsable, Replace,
+    Reserve, Reserved, ReservedBlock, Revise, Source, ToEngine, ToNode,
 };
 use weft_store::{Arena, Ledger, PinnedBlock, Reservation};
 use weft_types::{ModelKey, PartId};
@@ -21,6 +21,7 @@ use super::{SessionError, Shared};
 use crate::arenas::ArenaLease;
 use crate::clear;
 use crate::fetch::Limits;
+use crate::hit::{Hit, HitSearch};
 use crate::metrics::Metrics;
 use crate::report::DeviceHeld;
 
@@ -93,13 +94,14 @@ impl Engine {
             let unexpected = || FrameError::Unexpected { kind: frame.kind };
             let request =
                 ToNode::decode(frame.kind, &frame.message).map_err(FrameError::from)?.ok_or_else(unexpected)?;
-            if matches!(request, ToNode::Reserve(_) | ToNode::Load(_)) {
+            if matches!(request, ToNode::Reserve(_) | ToNode::Load(_) | ToNode::LoadUsable(_)) {
                 self.identity.note_use(shared);
             }
             let answer = match request {
                 ToNode::Reserve(reserve) => Some(self.reserve(shared, &reserve)),
                 ToNode::Commit(commit) => self.commit(shared, &commit, frame.call, answers).await?,
                 ToNode::Load(load) => self.load(shared, load, frame.call, answers),
+                ToNode::LoadUsable(load) => self.load_usable(shared, load, frame.call, answers),
                 ToNode::Release(release) => {
                     self.with_ledger(|ledger| ledger.release(&self.arena, &release.slots))?;
                     None
@@ -212,27 +214,60 @@ impl Engine {
     /// answers later.
     fn load(&self, shared: &Arc<Shared>, load: Load, call: u32, answers: &mpsc::Sender<Frame>) -> Option<ToEngine> {
         let begun = Instant::now();
-        let deadline = begun + Duration::from_micros(load.deadline_us).min(Duration::from_secs(3600));
         // A further rank requests the same blocks as the first one.
         let counted = (!self.identity.is_further_rank).then_some(load.blocks.len());
         let mut run: Vec<_> =
             self.arena.pin_leading(&load.blocks).into_iter().map(|block| (block, Source::Host)).collect();
         let fetcher = shared.fetcher.as_ref().filter(|_| run.len() < load.blocks.len());
         let (Some(fetcher), Ok(permit)) = (fetcher, Arc::clone(&self.waiting_loads).try_acquire_owned()) else {
-            return Some(loaded(shared, &self.arena, &self.ledger, run, counted, begun));
+            let blocks = loaded(shared, &self.arena, &self.ledger, run, counted, begun);
+            return Some(ToEngine::Loaded(Loaded { blocks }));
         };
         let shared = Arc::clone(shared);
         let fetcher = Arc::clone(fetcher);
         let arena = Arc::clone(&self.arena);
         let ledger = Arc::clone(&self.ledger);
         let answers = answers.clone();
-        let limits = Limits { deadline, computing: self.computing() };
+        let limits = self.limits(&load, begun);
         tokio::spawn(async move {
             let _permit = permit;
             fetcher.extend(&arena, load.owner, &load.blocks, &mut run, limits).await;
-            send(&answers, loaded(&shared, &arena, &ledger, run, counted, begun), call).await;
+            let blocks = loaded(&shared, &arena, &ledger, run, counted, begun);
+            send(&answers, ToEngine::Loaded(Loaded { blocks }), call).await;
         });
         None
+    }
+
+    /// As [`Self::load`], for the longest usable prefix.
+    fn load_usable(
+        &self,
+        shared: &Arc<Shared>,
+        load: Load,
+        call: u32,
+        answers: &mpsc::Sender<Frame>,
+    ) -> Option<ToEngine> {
+        let begun = Instant::now();
+        let limits = self.limits(&load, begun);
+        let counted = (!self.identity.is_further_rank).then_some(load.blocks.len());
+        let mut search = HitSearch::new(Arc::clone(&self.arena), load.blocks);
+        let fetcher = shared.fetcher.clone().filter(|_| search.usable < search.blocks.len());
+        let (Some(fetcher), Ok(permit)) = (fetcher, Arc::clone(&self.waiting_loads).try_acquire_owned()) else {
+            return Some(loaded_usable(shared, &self.ledger, search, counted, begun));
+        };
+        let shared = Arc::clone(shared);
+        let ledger = Arc::clone(&self.ledger);
+        let answers = answers.clone();
+        tokio::spawn(async move {
+            let _permit = permit;
+            fetcher.extend_usable(&mut search, load.owner, limits).await;
+            send(&answers, loaded_usable(&shared, &ledger, search, counted, begun), call).await;
+        });
+        None
+    }
+
+    fn limits(&self, load: &Load, begun: Instant) -> Limits {
+        let deadline = begun + Duration::from_micros(load.deadline_us).min(Duration::from_secs(3600));
+        Limits { deadline, computing: self.computing() }
     }
 
     /// Time that the engine takes to compute a block, if it has reported its speed.
@@ -263,7 +298,7 @@ impl Engine {
     }
 }
 
-/// Creates the answer to a load, and hands its pins to the engine. `counted` is the number of requested blocks, or
+/// Counts a load, and hands its pins to the engine. `counted` is the number of requested blocks, or
 /// `None` if the load is not counted. `begun` is when the request came.
 fn loaded(
     shared: &Shared,
@@ -272,18 +307,49 @@ fn loaded(
     run: Vec<(PinnedBlock, Source)>,
     counted: Option<usize>,
     begun: Instant,
-) -> ToEngine {
+) -> Vec<LoadedSlot> {
     shared.metrics.operations.host_load.observe(begun.elapsed().as_secs_f64());
     if let Some(asked) = counted {
         count(&shared.metrics, arena, &run, asked);
     }
-    let blocks = match ledger.lock().as_mut() {
+    adopt(ledger, run)
+}
+
+/// As [`loaded`], for a usable prefix. Its tails count as bytes, but neither as blocks nor as tokens.
+fn loaded_usable(
+    shared: &Shared,
+    ledger: &Mutex<Option<Ledger>>,
+    search: HitSearch,
+    counted: Option<usize>,
+    begun: Instant,
+) -> ToEngine {
+    let arena = Arc::clone(&search.arena);
+    let Hit { blocks, tails, matched } = search.finish();
+    let bytes = &shared.metrics.loaded_bytes;
+    for (_, source) in tails.iter().filter(|_| counted.is_some()) {
+        let counter = match source {
+            Source::Host => &bytes.host,
+            Source::Disk => &bytes.disk,
+            Source::Peer => &bytes.peer,
+            Source::Object => &bytes.object,
+        };
+        counter.inc_by(arena.region().geometry().block_bytes);
+    }
+    ToEngine::LoadedUsable(LoadedUsable {
+        blocks: loaded(shared, &arena, ledger, blocks, counted, begun),
+        tails: adopt(ledger, tails),
+        matched: u32::try_from(matched).unwrap_or(u32::MAX),
+    })
+}
+
+/// Hands pins to the engine, unless its session has ended.
+fn adopt(ledger: &Mutex<Option<Ledger>>, run: Vec<(PinnedBlock, Source)>) -> Vec<LoadedSlot> {
+    match ledger.lock().as_mut() {
         Some(ledger) => {
             run.into_iter().map(|(block, source)| LoadedSlot { slot: ledger.adopt(block), source }).collect()
         }
         None => Vec::new(),
-    };
-    ToEngine::Loaded(Loaded { blocks })
+    }
 }
 
 /// Counts the blocks that an engine requested, by where they were.

@@ -4,6 +4,7 @@
 //! took. The tier cannot check that, since it only counts pins; for engines, a [`crate::Ledger`] does. A call that does
 //! not fit a slot's state is an error.
 
+mod awaited;
 mod claims;
 mod handover;
 mod leased;
@@ -22,6 +23,7 @@ use hashbrown::HashTable;
 use weft_attach::{SlotIndex, SlotJournal, SlotRecord, SlotRef};
 use weft_types::{BlockHash, Checksum, IndexKey, Owner};
 
+use self::awaited::Awaited;
 use self::claims::Claim;
 pub use self::leased::LeasedKeys;
 pub use self::offers::Offer;
@@ -55,6 +57,7 @@ pub struct HostTier {
     leased: Arc<LeasedKeys>,
     /// Blocks that clients asked to have kept.
     requested: Requested,
+    awaited: Awaited,
     /// Slots whose blocks are kept from eviction by something else than a pin.
     claims: BTreeSet<(Claim, SlotIndex)>,
     /// Complete blocks that may not be evicted now: there is a pin or a claim on them, or both.
@@ -227,6 +230,7 @@ impl HostTier {
             held: Held::default(),
             leased: Arc::default(),
             requested: Requested::default(),
+            awaited: Awaited::default(),
             claims: BTreeSet::new(),
             unevictable: 0,
             handed: 0,
@@ -322,6 +326,9 @@ impl HostTier {
         self.owned.insert(account, at);
         self.review(at);
         self.policy.insert(at, &block);
+        if self.awaited.take(&block) {
+            self.note_use(at);
+        }
         self.new_since_look += 1;
         self.changes.push(TierChange::Stored(block));
         if let Some(journal) = &mut self.journal {

@@ -23,7 +23,7 @@ fn with_disk(folder: PathBuf) -> impl FnOnce(&mut Config) {
     }
 }
 
-async fn node(host: &Host, telemetry: &Telemetry) -> Node {
+pub(crate) async fn node(host: &Host, telemetry: &Telemetry) -> Node {
     let node = Node::bind(host.config(with_disk(host.path().join("disk"))), telemetry).await.unwrap();
     world::eventually(async || (metric(telemetry, "weft_node_disk_phase", "open") == 1.0).then_some(())).await;
     node
@@ -51,7 +51,7 @@ async fn load(engine: &NodeClient, blocks: &[BlockHash], source: LoadSource) {
 }
 
 /// Changes the first byte of a block on disk, where the block is found by its content.
-fn spoil(folder: &Path, block: &BlockHash) {
+pub(crate) fn spoil(folder: &Path, block: &BlockHash) {
     let mut spoiled = 0;
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();

@@ -17,4 +17,5 @@ mod owners;
 mod ranks;
 mod resp;
 mod resync;
+mod tails;
 mod world;

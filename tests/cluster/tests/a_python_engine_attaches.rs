@@ -22,6 +22,7 @@ fn a_python_engine_stores_and_loads() {
     let inside = package.path().join("weft_kv");
     std::fs::create_dir(&inside).unwrap();
     symlink(root.join("connectors/weft_kv/__init__.py"), inside.join("__init__.py")).unwrap();
+    symlink(root.join("connectors/weft_kv/tails.py"), inside.join("tails.py")).unwrap();
     symlink(python_module(), inside.join("_native.abi3.so")).unwrap();
 
     // Enough memory for the contracts of the simulated engines and of the tests.

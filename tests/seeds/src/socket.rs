@@ -2,8 +2,8 @@
 
 use weft_attach::{
     AttachmentId, Commit, CommitSlot, Counts, Geometry, Hello, Identified, Identify, Identity, Load, Loaded,
-    LoadedSlot, Mismatch, Reserve, Reserved, ReservedBlock, Serving, SlotIndex, SlotRef, Source, ToEngine, ToNode,
-    UnidentifiedReason, Welcome,
+    LoadedSlot, LoadedUsable, Mismatch, Reserve, Reserved, ReservedBlock, Serving, SlotIndex, SlotRef, Source,
+    ToEngine, ToNode, UnidentifiedReason, Welcome,
 };
 use weft_types::{BlockHash, Checksum, Incarnation, Owner};
 
@@ -30,6 +30,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
     let owner = Owner::from_bytes([0xbb; 8]);
     let commit = Commit { slots: vec![CommitSlot { slot, checksum: Some(Checksum::from_u64(7)) }] };
     let loaded = Loaded { blocks: vec![LoadedSlot { slot, source: Source::Peer }] };
+    let usable = LoadedUsable { blocks: loaded.blocks.clone(), tails: loaded.blocks.clone(), matched: 2 };
     let reserved = Reserved { blocks: vec![ReservedBlock::Slot(slot), ReservedBlock::Present, ReservedBlock::Full] };
     let identity = Identity { digest: "d".into(), settings: [("k".into(), "v".into())].into(), may_inherit: true };
     let counts = Counts { unidentified: [(UnidentifiedReason::Media, 2)].into(), ..Counts::default() };
@@ -44,6 +45,8 @@ pub(crate) fn seeds() -> Vec<Seed> {
         to_node("mismatch", &ToNode::Mismatch(Mismatch { description: "differs".into() })),
         to_node("serving", &ToNode::Serving(serving)),
         to_engine("identified", &ToEngine::Identified(Identified { number: 1, inherits: true })),
+        to_node("load-usable", &ToNode::LoadUsable(Load { blocks: vec![block], deadline_us: 250, owner })),
+        to_engine("loaded-usable", &ToEngine::LoadedUsable(usable)),
         to_engine("welcome", &ToEngine::Welcome(welcome)),
         to_engine("reserved", &ToEngine::Reserved(reserved)),
         to_engine("loaded", &ToEngine::Loaded(loaded)),

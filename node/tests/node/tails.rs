@@ -1,0 +1,103 @@
+//! Contracts with tails: a load gets the longest usable prefix, wherever its parts are.
+
+use weft_node_client::{AttachError, NodeClient};
+use weft_service::telemetry::Telemetry;
+use weft_types::{BlockHash, ByteSize, HitRule};
+
+use crate::fleet::Fleet;
+use crate::world::{DEADLINE, Host, attach_config, bytes_of, eventually, metric, prefix, store};
+use crate::{disk, metadata};
+
+/// A checkpoint has 11 slots.
+const LAYOUT: &str = "tails3x1+2x4";
+
+async fn attach(host: &Host, name: &str, layout: &str) -> Result<NodeClient, AttachError> {
+    let mut config = attach_config(&host.socket(), name);
+    config.contract.model_key.layout = layout.to_owned();
+    NodeClient::attach(config).await
+}
+
+fn tails(end: u32) -> Vec<BlockHash> {
+    HitRule::parse(LAYOUT).unwrap().slots(&prefix(0..end), end as usize..=end as usize)
+}
+
+/// Loads a prompt of so many blocks, and checks all bytes. Returns the usable and the matched blocks.
+async fn hit(engine: &NodeClient, blocks: u32) -> (u32, usize) {
+    let loaded = engine.load_usable(&prefix(0..blocks), DEADLINE).await;
+    let end = loaded.blocks.len() as u32;
+    let bytes = loaded.blocks.iter().chain(&loaded.tails).map(|block| block.bytes().to_vec());
+    assert!(bytes.eq(prefix(0..end).iter().chain(&tails(end)).map(bytes_of)));
+    (end, loaded.matched)
+}
+
+async fn becomes(telemetry: &Telemetry, name: &str, label: &str, value: f64) {
+    eventually(async || (metric(telemetry, name, label) == value).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_malformed_rule_is_refused() {
+    let host = Host::new();
+    let _node = host.node().await;
+    let error = attach(&host, "e", "tails3x").await.unwrap_err();
+    assert!(error.to_string().contains("invalid tails"), "{error}");
+}
+
+#[tokio::test]
+async fn a_hit_ends_at_the_last_whole_checkpoint_and_its_tokens_count_once() {
+    let host = Host::new();
+    let telemetry = Telemetry::for_tests();
+    let _node = disk::node(&host, &telemetry).await;
+    let engine = attach(&host, "e", LAYOUT).await.unwrap();
+    store(&engine, &[&prefix(0..30), &tails(2), &tails(10), &tails(20)[1..]].concat()).await;
+    assert_eq!([hit(&engine, 40).await, hit(&engine, 9).await, hit(&engine, 1).await], [(10, 30), (2, 9), (0, 1)]);
+    let tokens = ["host", "none"].map(|source| metric(&telemetry, "weft_node_loaded_tokens_total", source));
+    assert_eq!(tokens, [12.0 * 64.0, 38.0 * 64.0]);
+    becomes(&telemetry, "weft_node_host_slots", "pinned", 0.0).await;
+}
+
+#[tokio::test]
+async fn a_superseded_tail_is_evicted_and_the_used_one_stays() {
+    let host = Host::new();
+    let _node = host.node_with(|config| config.host_memory = ByteSize::from_mib(2)).await;
+    let engine = attach(&host, "e", LAYOUT).await.unwrap();
+    store(&engine, &[prefix(0..20), tails(10), tails(20)].concat()).await;
+    for round in 1..20 {
+        store(&engine, &prefix(100 * round..100 * round + 100)).await;
+        assert_eq!(hit(&engine, 25).await, (20, 20));
+    }
+    assert_eq!(hit(&engine, 15).await, (0, 15));
+}
+
+#[tokio::test]
+async fn only_what_a_hit_needs_is_fetched_from_a_peer() {
+    let fleet = Fleet::new();
+    let _nodes = [fleet.node(0).await, fleet.node(1).await];
+    let writer = attach(fleet.host(0), "e0", LAYOUT).await.unwrap();
+    let reader = attach(fleet.host(1), "e1", LAYOUT).await.unwrap();
+    let all = [prefix(0..20), tails(20), prefix(20..30), tails(10)].concat();
+    store(&writer, &all).await;
+    fleet.believes(&metadata::host("n0"), &all, |_| true).await;
+    assert_eq!(hit(&reader, 40).await, (20, 30));
+    fleet.believes(&metadata::host("n1"), &all, |at| at < 31).await;
+    assert_eq!(hit(&reader, 15).await, (10, 15), "blocks from here, and the tail from there");
+}
+
+#[tokio::test]
+async fn tails_at_branches_follow_their_blocks_to_disk_and_a_damaged_one_leaves_the_earlier() {
+    let host = Host::new();
+    let telemetry = Telemetry::for_tests();
+    let node = disk::node(&host, &telemetry).await;
+    let engine = attach(&host, "e", LAYOUT).await.unwrap();
+    store(&engine, &prefix(0..30)).await;
+    for branch in [20, 10] {
+        assert_eq!(hit(&engine, branch).await, (0, branch as usize));
+        store(&engine, &[prefix(0..branch), tails(branch)].concat()).await;
+    }
+    becomes(&telemetry, "weft_node_demotions_total", "stored", 42.0).await;
+    engine.detach().await;
+    node.drain(DEADLINE).await;
+    disk::spoil(&host.path().join("disk"), &tails(20)[4]);
+    let _node = disk::node(&host, &Telemetry::for_tests()).await;
+    let engine = attach(&host, "e", LAYOUT).await.unwrap();
+    assert_eq!(hit(&engine, 20).await, (10, 20));
+}
