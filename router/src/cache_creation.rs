@@ -79,8 +79,12 @@ pub(crate) fn header(promise: &Promise, block: BlockSize) -> Option<String> {
         format!("{} of {asked} tokens for {} s", kept * block.get(), part.for_at_least.as_secs())
     };
     let parts: Vec<_> = promise.parts.iter().zip(&promised.kept).map(part).collect();
-    let is_refused = promise.parts.iter().zip(&promised.kept).any(|(part, kept)| (*kept as usize) < part.blocks);
-    let why = if !is_refused {
+    let is_refused =
+        promise.parts.iter().zip(&promised.kept).any(|(part, kept)| (*kept as usize) < *part.usable.start());
+    let lacks_tail = promise.parts.iter().any(|part| *part.usable.start() < part.blocks);
+    let why = if !is_refused && lacks_tail {
+        "; this model can only continue where a prompt has ended or branched".to_owned()
+    } else if !is_refused {
         String::new()
     } else if promised.promised >= promised.budget {
         format!("; the budget of {} blocks is spent", promised.budget)
@@ -101,6 +105,7 @@ mod tests {
     fn promise(parts: &[(usize, u64, u32)], promised: u32) -> Promise {
         let part = |(blocks, seconds, _): &(usize, u64, u32)| PromisedPart {
             blocks: *blocks,
+            usable: *blocks..=*blocks,
             for_at_least: Duration::from_secs(*seconds),
         };
         let kept = parts.iter().map(|(_, _, kept)| *kept).collect();

@@ -20,6 +20,8 @@ pub(crate) struct PromptSummary {
     pub(crate) too_large: bool,
     /// Whether the index could not tell who had a prompt that began like this one.
     pub(crate) is_misread: bool,
+    /// Leading tokens of which a node had the blocks, but not the tails that a hit needs.
+    pub(crate) tokens_without_tail: u32,
     /// Largest block size of the model's engines, which reuse only whole blocks.
     pub(crate) block_size: BlockSize,
     pub(crate) fingerprints: Fingerprints,
@@ -67,6 +69,7 @@ pub(crate) mod tests {
             counted: true,
             too_large: false,
             is_misread: false,
+            tokens_without_tail: 0,
             block_size: BlockSize::DEFAULT,
             fingerprints: Fingerprints::default(),
         }

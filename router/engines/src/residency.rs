@@ -1,6 +1,9 @@
 //! The router's view of the cluster: who is in it, and who holds which block.
 
+mod tails;
+
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +73,7 @@ pub struct Holdings {
     nodes: Vec<(NodeId, u32)>,
     /// Leading tokens in each tier of the same nodes, in the same order.
     tiers: Vec<OnNode>,
+    without_tail: Range<u32>,
 }
 
 /// Leading tokens of one prompt in the tiers of one node. Blocks in the object store are listed nowhere.
@@ -104,12 +108,22 @@ impl Holdings {
             }
         }
         let best = |(node, tiers): (&&NodeId, &OnNode)| ((*node).clone(), tiers.host_tokens.max(tiers.disk_tokens));
-        Self { devices, nodes: nodes.iter().map(best).collect(), tiers: nodes.into_values().collect() }
+        Self {
+            devices,
+            nodes: nodes.iter().map(best).collect(),
+            tiers: nodes.into_values().collect(),
+            without_tail: 0..0,
+        }
     }
 
     /// Leading tokens in the device memory of an endpoint.
     pub fn device(&self, endpoint: &EndpointId) -> u32 {
         self.devices.get(endpoint).copied().unwrap_or(0)
+    }
+
+    /// Tokens after the last checkpoint at any node, as far as a node has their blocks. Empty for a model without tails.
+    pub fn without_tail(&self) -> Range<u32> {
+        self.without_tail.clone()
     }
 
     /// Leading tokens in the best tier of a node.

@@ -2,11 +2,12 @@
 
 mod ledger;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::debug;
-use weft_types::{BlockHash, ContractId, Keep, KeepRequest, Kept, NodeId, Owner, by_label};
+use weft_types::{BlockHash, ContractId, HitRule, Keep, KeepRequest, Kept, NodeId, Owner, by_label};
 
 use self::ledger::Ledger;
 use crate::nodes::Nodes;
@@ -33,6 +34,20 @@ pub struct StoredPrompt {
     pub owner: Owner,
     /// In the order of the prompt.
     pub blocks: Arc<[BlockHash]>,
+    /// What a hit needs besides them.
+    pub rule: HitRule,
+}
+
+impl StoredPrompt {
+    /// All blocks, and the tails at their end.
+    pub(crate) fn whole(&self) -> Vec<BlockHash> {
+        self.needed_for(self.rule.checkpoints_for(self.blocks.len()))
+    }
+
+    /// The blocks of hits of these lengths, then their tails.
+    fn needed_for(&self, ends: RangeInclusive<usize>) -> Vec<BlockHash> {
+        [&self.blocks[..*ends.end()], &self.rule.slots(&self.blocks, ends)].concat()
+    }
 }
 
 /// Sends these requests.
@@ -51,7 +66,7 @@ impl Keeper {
 
     /// Tells the node `within` which time the session of a prompt is expected to go on. Does not wait for the answer.
     pub fn expect(&self, prompt: &StoredPrompt, within: Duration) {
-        let request = request(prompt, prompt.blocks.len(), within, None);
+        let request = request(prompt, &prompt.whole(), within, None);
         let node = prompt.node.clone();
         self.spawn(|nodes, _| async move { nodes.call::<Keep>(&node, &request).await.map(|_| ()) });
     }
@@ -64,9 +79,14 @@ impl Keeper {
             let mut kept = Vec::new();
             let mut last = Kept::default();
             for part in &promise.parts {
-                let request = request(&prompt, part.blocks, part.for_at_least, Some(elsewhere));
+                let mut blocks = prompt.needed_for(part.usable.clone());
+                let needed = count(blocks.len());
+                // Blocks after the checkpoint show the next prompt where it branches, so that it stores a tail there.
+                blocks.extend(&prompt.blocks[*part.usable.end()..part.blocks]);
+                let request = request(&prompt, &blocks, part.for_at_least, Some(elsewhere));
                 last = nodes.call::<Keep>(&prompt.node, &request).await?;
-                kept.push(last.blocks.min(count(part.blocks)));
+                let lacks_tail = prompt.rule.has_tails() && last.blocks < needed;
+                kept.push(if lacks_tail { 0 } else { last.blocks.min(count(*part.usable.start())) });
             }
             ledger.note(prompt.owner, &prompt.node, last.promised);
             let promised = last.promised.saturating_add(elsewhere);
@@ -96,13 +116,17 @@ impl Keeper {
     }
 }
 
-/// A request for the first `blocks` of a prompt.
-fn request(prompt: &StoredPrompt, blocks: usize, time: Duration, promised_elsewhere: Option<u32>) -> KeepRequest {
-    let blocks = blocks.min(prompt.blocks.len()).min(KeepRequest::BLOCKS_MAX);
+/// A request for these blocks of a prompt.
+fn request(
+    prompt: &StoredPrompt,
+    blocks: &[BlockHash],
+    time: Duration,
+    promised_elsewhere: Option<u32>,
+) -> KeepRequest {
     KeepRequest {
         contract: prompt.contract,
         owner: prompt.owner,
-        blocks: prompt.blocks[..blocks].iter().map(BlockHash::index_key).collect(),
+        blocks: blocks.iter().take(KeepRequest::BLOCKS_MAX).map(BlockHash::index_key).collect(),
         seconds: u32::try_from(time.as_secs()).unwrap_or(u32::MAX).min(KeepRequest::SECONDS_MAX),
         promised_elsewhere,
     }

@@ -32,7 +32,7 @@ pub struct Hint {
     pub node: NodeId,
     /// Contract of the blocks.
     pub contract: ContractId,
-    /// In the order of the prompt.
+    /// In the order in which they are to be fetched.
     pub blocks: Vec<BlockHash>,
     /// Owner of the blocks.
     pub owner: Owner,

@@ -1,5 +1,6 @@
 //! What a client asks to have kept of its prompt, and what came of it.
 
+use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -13,10 +14,12 @@ pub struct Promise {
 }
 
 /// The beginning of a prompt, up to a block.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PromisedPart {
     /// Number of blocks.
     pub blocks: usize,
+    /// Number of those blocks of which a hit can be made, from the fewest to the most: without tails, all.
+    pub usable: RangeInclusive<usize>,
     /// From the last request that uses them.
     pub for_at_least: Duration,
 }
@@ -24,7 +27,7 @@ pub struct PromisedPart {
 /// What a node keeps of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Promised {
-    /// Number of blocks for each part.
+    /// Number of usable blocks for each part.
     pub kept: Vec<u32>,
     /// Blocks that are kept for the tenant by now, at any node.
     pub promised: u32,

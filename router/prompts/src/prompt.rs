@@ -3,6 +3,7 @@
 mod panics;
 mod readers;
 mod surface;
+mod under_key;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,17 +22,19 @@ use weft_engines::residency::{Holdings, OnNode, Residency};
 use weft_events::SentPrompt;
 use weft_policy::{Candidate, Considered, Fleet, Terms};
 use weft_tokens::{ModelFiles, TokensError};
-use weft_types::{BlockHash, BlockHasher, BlockSize, EndpointId, IndexKey, NodeId, Owner};
+use weft_types::{BlockHash, BlockSize, EndpointId, IndexKey, NodeId, Owner};
 
 use self::panics::Panics;
 use self::readers::Readers;
 pub use self::surface::Surface;
+use self::under_key::UnderKey;
 use crate::caller::Caller;
 use crate::fingerprints::Fingerprints;
 use crate::history::{self, History};
 use crate::keeper::StoredPrompt;
 use crate::prefetch_hints::Hint;
-use crate::scan::{BadRequest, Scan};
+use crate::promise::Promise;
+use crate::scan::{BadRequest, Retention, Scan};
 use crate::sessions::Sessions;
 
 /// A prompt, with what the policy needs to know about it.
@@ -74,13 +77,6 @@ pub struct HandedOver {
     pub terms: Option<Terms>,
 }
 
-/// A prompt, hashed under one of the model's keys.
-#[derive(Debug)]
-struct UnderKey {
-    blocks: Vec<BlockHash>,
-    holdings: Holdings,
-}
-
 impl Prompt {
     /// English text has about 4 bytes a token; only used where there is no tokenizer to ask.
     const BYTES_A_TOKEN: usize = 4;
@@ -99,11 +95,10 @@ impl Prompt {
     fn by_tokens(seed: u64, tokens: &[u32], model: &Model, caller: &Caller, residency: &dyn Residency) -> Self {
         // An engine gets one salt, whatever its model key: what is public under one key is so under all.
         let salt = model.keys.iter().find_map(|key| caller.salt_with_public(key, tokens));
-        let under = model.keys.iter().map(|key| {
-            let hasher = BlockHasher::new(&key.with_salt(salt.as_deref().unwrap_or(caller.salt())));
-            let blocks = hasher.prefix(tokens);
-            UnderKey { holdings: holdings(&blocks, hasher.block_size(), residency), blocks }
-        });
+        let under = model
+            .keys
+            .iter()
+            .map(|key| UnderKey::new(&key.with_salt(salt.as_deref().unwrap_or(caller.salt())), tokens, residency));
         let under = under.collect();
         let fingerprints = Fingerprints::of_tokens(seed, tokens);
         let stores = |served: &Served| served.node.is_some() && served.endpoint.prefill_role == PrefillRole::ForOthers;
@@ -148,9 +143,17 @@ impl Prompt {
         self.holdings(served).map_or(0, |holdings| holdings.device(&served.endpoint.id))
     }
 
-    /// Index key of the last full block, under the endpoint's model key.
+    /// Tokens of the longest prefix whose blocks a node has, if no node has the tails that a hit of them needs; else 0.
+    pub fn tokens_without_tail(&self) -> u32 {
+        let ranges = self.under.iter().map(|under| under.holdings.without_tail());
+        ranges.filter(|range| !range.is_empty()).map(|range| range.end).max().unwrap_or(0)
+    }
+
+    /// Index key of the last block that an endpoint reports for this prompt. With a lookahead, a block may only be
+    /// reported when the next one is full.
     pub fn last_block(&self, served: &Served) -> Option<IndexKey> {
-        self.under.get(served.key?)?.blocks.last().map(BlockHash::index_key)
+        let under = self.under(served)?;
+        under.blocks.iter().nth_back(usize::from(under.rule.lookahead() > 0)).map(BlockHash::index_key)
     }
 
     /// Leading tokens in the tiers of an endpoint's node.
@@ -168,7 +171,11 @@ impl Prompt {
     }
 
     fn holdings(&self, served: &Served) -> Option<&Holdings> {
-        Some(&self.under.get(served.key?)?.holdings)
+        Some(&self.under(served)?.holdings)
+    }
+
+    fn under(&self, served: &Served) -> Option<&UnderKey> {
+        self.under.get(served.key?)
     }
 
     /// A hint about the blocks that an endpoint is expected to ask its node for, except those in the node's memory;
@@ -179,7 +186,8 @@ impl Prompt {
         let node = served.node.as_ref()?;
         let holdings = self.holdings(served)?;
         // An engine may have evicted what it was sent: only blocks that it reports are taken to be on its device.
-        let ready = self.listed_on_device(served).max(holdings.by_tier(node).host_tokens);
+        let ready =
+            self.under(served)?.usable_on_device(self.listed_on_device(served)).max(holdings.by_tier(node).host_tokens);
         let block_size = model.keys[served.key?].block_tokens;
         let blocks = to_fetch(self.tokens, terms, ready, holdings.node(node), block_size);
         let held = self.tokens.saturating_sub(terms.computed_tokens);
@@ -187,22 +195,28 @@ impl Prompt {
         self.hint_of(served, blocks, peers.unwrap_or_default(), caller)
     }
 
-    /// A hint about these blocks for an endpoint's node; all `peers` have them. `None`: there are no such blocks.
+    /// A hint about these blocks and their tails for an endpoint's node; all `peers` have them. `None`: there are no
+    /// such blocks.
     pub fn hint_of(&self, served: &Served, blocks: Range<usize>, peers: Vec<NodeId>, caller: &Caller) -> Option<Hint> {
         let node = served.node.clone()?;
         let contract = served.contract?;
-        let blocks = self.under.get(served.key?)?.blocks.get(blocks).filter(|blocks| !blocks.is_empty())?.to_vec();
+        let under = self.under(served)?;
+        let end = blocks.end;
+        let wanted = under.blocks.get(blocks).filter(|blocks| !blocks.is_empty())?;
+        let blocks = [&under.rule.slots(&under.blocks, end..=end), wanted].concat();
         Some(Hint { node, contract, blocks, owner: Owner::of_salt(caller.salt()), peers })
     }
 
     /// The blocks of the prompt at the node of an endpoint that gets it; `None`: there are none.
-    pub fn stored(&self, served: &Served, caller: &Caller) -> Option<StoredPrompt> {
-        let blocks = &self.under.get(served.key?)?.blocks;
+    pub fn stored(&self, model: &Model, served: &Served, caller: &Caller) -> Option<StoredPrompt> {
+        let key = model.keys.get(served.key?)?;
+        let under = self.under(served).filter(|_| !key.is_of_offloading_tier())?;
         Some(StoredPrompt {
             node: served.node.clone()?,
             contract: served.contract?,
             owner: Owner::of_salt(caller.salt()),
-            blocks: blocks.as_slice().into(),
+            blocks: under.blocks.as_slice().into(),
+            rule: under.rule.clone(),
         })
         .filter(|stored| !stored.blocks.is_empty())
     }
@@ -218,6 +232,7 @@ impl Prompt {
         let now = Instant::now();
         let candidate = |(served, held): (&Served, &Option<u32>)| {
             let avoided = served.endpoint.avoided(now);
+            let held = held.unwrap_or(0);
             Candidate {
                 endpoint: served.endpoint.id.clone(),
                 node: served.node.clone(),
@@ -225,7 +240,7 @@ impl Prompt {
                 avoided: avoided.unwrap_or_default(),
                 last_token: served.endpoint.last_token(),
                 prefills: served.endpoint.prefill_role.computes_for_others(),
-                device_tokens: held.unwrap_or(0),
+                device_tokens: self.under(served).map_or(held, |under| under.usable_on_device(held)),
                 reported: served.endpoint.is_reported(),
                 memory_tokens: served.endpoint.limits.memory_tokens(),
                 places: served.endpoint.limits.places(),
@@ -324,10 +339,23 @@ impl Prompts {
     }
 
     /// Looks up again how much of a prompt is cached where.
-    pub fn look_again(&self, prompt: &mut Prompt, model: &Model) {
-        for (under, key) in prompt.under.iter_mut().zip(&model.keys) {
-            under.holdings = holdings(&under.blocks, key.block_tokens, &*self.residency);
+    pub fn look_again(&self, prompt: &mut Prompt) {
+        for under in &mut prompt.under {
+            under.look_up(&*self.residency);
         }
+    }
+
+    /// Has the node of an endpoint keep parts of a prompt because its client asks for it; `None`: it asks for nothing.
+    pub fn promise(
+        &self,
+        prompt: &Prompt,
+        served: &Served,
+        stored: &StoredPrompt,
+        retentions: &[Retention],
+    ) -> Option<Arc<Promise>> {
+        let under = prompt.under(served)?;
+        let checkpoint = |blocks| under.checkpoint(blocks, &stored.node, &*self.residency);
+        self.sessions.as_ref()?.promise(stored, retentions, checkpoint)
     }
 
     /// Whether the index has a block in the device memory of an endpoint.
@@ -361,13 +389,6 @@ impl Prompts {
         };
         prompt.is_misread = self.history.was_misread(history::space(&model.name, caller), &prompt.fingerprints);
         Ok(prompt)
-    }
-
-    /// Asks the index again where a prompt is cached. `model`: one with the keys that the prompt was read for.
-    pub fn look_up_again(&self, prompt: &mut Prompt, model: &Model) {
-        for (under, key) in prompt.under.iter_mut().zip(&model.keys) {
-            under.holdings = holdings(&under.blocks, key.block_tokens, &*self.residency);
-        }
     }
 
     async fn tokenise(
@@ -469,13 +490,6 @@ fn prefill(tokens: &[u32], model: &Model, salt: &str) -> Bytes {
     let salt = json!(Some(salt).filter(|salt| !salt.is_empty()));
     // The debug format of a list of numbers is valid JSON.
     format!(r#"{{"model":{model},"prompt":{tokens:?},"max_tokens":1,"cache_salt":{salt}}}"#).into()
-}
-
-/// Looks up how much of a prompt with these blocks is cached where.
-fn holdings(blocks: &[BlockHash], block_size: BlockSize, residency: &dyn Residency) -> Holdings {
-    let prefix: Vec<_> = blocks.iter().map(BlockHash::index_key).collect();
-    let (matches, roster) = residency.lookup(&prefix);
-    Holdings::new(&matches, &roster, block_size)
 }
 
 /// Which blocks an endpoint may ask its node for. `ready`: leading tokens on its device or in the node's memory.

@@ -3,6 +3,7 @@
 
 mod ahead;
 
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -48,8 +49,9 @@ impl Sessions {
     pub fn load_due(&self, now: Instant) {
         let due = self.ahead.lock().take_due(now);
         for (_, prompt) in due.into_iter().filter(|(end, _)| self.pauses.lock().is_pausing(*end)) {
-            let StoredPrompt { node, contract, owner, blocks } = prompt;
-            self.hints.send(Hint { node, contract, blocks: blocks.to_vec(), owner, peers: Vec::new() });
+            let blocks = prompt.whole();
+            let StoredPrompt { node, contract, owner, .. } = prompt;
+            self.hints.send(Hint { node, contract, blocks, owner, peers: Vec::new() });
         }
     }
 
@@ -71,13 +73,19 @@ impl Sessions {
         Some(expected.within)
     }
 
-    /// Has parts of a prompt kept because its client asks for it; `None`: it asks for nothing.
-    pub fn promise(&self, stored: &StoredPrompt, retentions: &[Retention]) -> Option<Arc<Promise>> {
+    /// Has parts of a prompt kept because its client asks for it; `None`: it asks for nothing. `usable`:
+    /// [`PromisedPart::usable`] for a number of blocks.
+    pub(crate) fn promise(
+        &self,
+        stored: &StoredPrompt,
+        retentions: &[Retention],
+        usable: impl Fn(usize) -> RangeInclusive<usize>,
+    ) -> Option<Arc<Promise>> {
         let all = stored.blocks.len();
-        let part = |retention: &Retention| PromisedPart {
+        let part = |retention: &Retention| {
             // The end of the part is estimated: a block more is kept rather than one less.
-            blocks: all.min((retention.share * all as f64).ceil() as usize),
-            for_at_least: retention.for_at_least,
+            let blocks = all.min((retention.share * all as f64).ceil() as usize);
+            PromisedPart { blocks, usable: usable(blocks), for_at_least: retention.for_at_least }
         };
         let parts: Vec<_> = retentions.iter().map(part).collect();
         if parts.is_empty() {

@@ -73,8 +73,13 @@ async fn a_node_loads_the_context_of_a_session_before_its_tool_is_done() {
     let prompts = [1, 2].map(|word| Fingerprints::of_tokens(0, &[word; 640]));
     for (prompt, byte) in prompts.iter().zip([1, 2]) {
         let blocks = [BlockHash::from_bytes([byte; 32])].into();
-        let stored =
-            StoredPrompt { node: id.clone(), contract: Contract::default().id(), owner: Owner::NOBODY, blocks };
+        let stored = StoredPrompt {
+            node: id.clone(),
+            contract: Contract::default().id(),
+            owner: Owner::NOBODY,
+            blocks,
+            rule: weft_types::HitRule::default(),
+        };
         sessions.pause(SPACE, prompt, b"build", &stored).unwrap();
     }
     sessions.go_on(SPACE, &prompts[0]).unwrap();

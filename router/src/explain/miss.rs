@@ -36,6 +36,8 @@ pub(crate) enum Miss {
     /// An earlier request with these tokens went to this endpoint, but those after the first `listed` were not in the
     /// index.
     Unlisted { endpoint: EndpointId, tokens: u32, listed: u32, before: Duration, why: Why },
+    /// A node had the blocks of these tokens, but not the tails at their end.
+    NoTail { tokens: u32 },
     /// Another tenant sent a request with these tokens.
     OtherTenant { tokens: u32 },
     /// The same tenant sent a request with these tokens, under another salt.
@@ -80,6 +82,7 @@ impl Miss {
             Self::HolderFailed { endpoint, tokens } => ("holder-failed", at(endpoint, tokens)),
             Self::CostlierThere { endpoint, tokens } => ("costlier-there", at(endpoint, tokens)),
             Self::Unlisted { endpoint, tokens, why, .. } => (why.as_str(), at(endpoint, tokens)),
+            Self::NoTail { tokens } => ("no-tail", json!({ "tokens": tokens })),
             Self::OtherTenant { tokens } => ("other-tenant", json!({ "tokens": tokens })),
             Self::OtherSalt { tokens } => ("other-salt", json!({ "tokens": tokens })),
             Self::Differs { request, same_tokens } => ("differs", json!({ "request": request, "tokens": same_tokens })),
@@ -147,6 +150,10 @@ impl Miss {
                 };
                 format!("{which} were sent to {endpoint} {} s earlier, but {}", before.as_secs(), why.says())
             }
+            Self::NoTail { tokens } => format!(
+                "the blocks of {tokens} tokens were cached, but not the recurrent state or the window at their end: no \
+                 earlier prompt had ended or branched there, or it was evicted"
+            ),
             Self::OtherTenant { tokens } => format!(
                 "another tenant sent the same {tokens} tokens: tenants share only prompts that are published in a \
                  sharing group"
@@ -251,6 +258,11 @@ pub(super) fn diagnose(record: &Entry, earlier: &[Entry]) -> Vec<Miss> {
     let held = |one: &Considered| near(one).max(one.overlap.peer_tokens);
     let listed =
         attempt.others.iter().chain([&attempt.picked]).chain(failed()).map(held).max().unwrap_or(0).max(reused);
+    let tokens = record.prompt.tokens_without_tail;
+    if tokens > listed {
+        misses.push(Miss::NoTail { tokens });
+    }
+    let listed = listed.max(tokens);
     if more(full, listed) {
         match record.prompt.counted {
             true => {

@@ -21,8 +21,8 @@ use weft_router::{Config, EndpointConfig, HealthConfig, Limits, ModelConfig, Pol
 use weft_service::telemetry::Telemetry;
 use weft_service::testing::in_time;
 use weft_types::{
-    BlockHasher, Contract, EndpointId, EndpointSpec, Generation, HolderGrant, HolderId, HolderKey, Incarnation,
-    IndexKey, ModelKey, NodeSpec, Roster, Tier,
+    BlockHash, BlockHasher, Contract, EndpointId, EndpointSpec, Generation, HolderGrant, HolderId, HolderKey,
+    Incarnation, IndexKey, ModelKey, NodeSpec, Roster, Tier,
 };
 
 use crate::engine::Engine;
@@ -298,11 +298,15 @@ impl Directory {
 
     /// Like [`Directory::store`], under a tenant's salt.
     pub(crate) fn store_salted(&self, salt: &str, holder: &str, tokens: &[u32], blocks: usize) {
-        let roster = Arc::clone(&self.roster.borrow());
-        let grant = roster.holders.values().find(|grant| grant.key.to_string() == holder).unwrap();
         let hashes = BlockHasher::new(&contract().model_key.with_salt(salt)).prefix(tokens);
         assert!(hashes.len() >= blocks, "the prompt has {} blocks only", hashes.len());
-        for hash in &hashes[..blocks] {
+        self.store_blocks(holder, &hashes[..blocks]);
+    }
+
+    pub(crate) fn store_blocks(&self, holder: &str, hashes: &[BlockHash]) {
+        let roster = Arc::clone(&self.roster.borrow());
+        let grant = roster.holders.values().find(|grant| grant.key.to_string() == holder).unwrap();
+        for hash in hashes {
             self.index.lock().apply(grant.holder, Change::Stored(hash.index_key()));
         }
     }

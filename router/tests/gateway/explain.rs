@@ -12,7 +12,7 @@ use crate::engine::Engine;
 use crate::prefix::prompt;
 
 /// Sends a chat, lets the engine answer it, and returns the request's id.
-async fn id(cluster: &Cluster, engine: &mut Engine, content: &str, answer: &str) -> String {
+pub(crate) async fn id(cluster: &Cluster, engine: &mut Engine, content: &str, answer: &str) -> String {
     id_of(cluster, engine, &chat(content, false), answer).await
 }
 

@@ -35,5 +35,6 @@ mod prefix;
 mod priority;
 mod responses;
 mod sessions;
+mod tails;
 mod tls;
 mod traces;

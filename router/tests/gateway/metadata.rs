@@ -99,7 +99,7 @@ pub(crate) async fn put(node: &MetadataClient, name: &str, engine: &Engine, on: 
     node.put_endpoint(&spec(name, engine, on), DEADLINE).await.unwrap();
 }
 
-fn spec(name: &str, engine: &Engine, on: &str) -> EndpointSpec {
+pub(crate) fn spec(name: &str, engine: &Engine, on: &str) -> EndpointSpec {
     let mut contract = contract();
     contract.parts = vec![weft_types::Part { bytes: 64, ranks: vec![0] }];
     EndpointSpec {

@@ -1,6 +1,7 @@
 //! A router that has nodes keep the context of sessions, and what clients ask for.
 
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -10,7 +11,8 @@ use weft_types::{Keep, KeepRequest, Kept, Prefetch, Role, Tier};
 
 use crate::cluster::{CHAT, Cluster, chat, soon, text};
 use crate::engine::Engine;
-use crate::metadata::{fabric, join_with, member, node, put, router};
+use crate::explain::explained;
+use crate::metadata::{fabric, join_with, member, node, router, spec};
 use crate::prefix::prompt;
 
 const TOOL: &str = r#"{"choices":[{"message":{"tool_calls":[{"id":"1","type":"function","function":{"name":"bash","arguments":"{}"}}]}}]}"#;
@@ -39,6 +41,10 @@ struct Started {
 }
 
 async fn start() -> Started {
+    start_with("").await
+}
+
+async fn start_with(layout: &str) -> Started {
     let folder = tempfile::tempdir().unwrap();
     let ca = Ca::init(folder.path(), "test").unwrap();
     let (metadata, addr) = member(folder.path(), &ca).await;
@@ -47,7 +53,9 @@ async fn start() -> Started {
     let (listening, asked) = keeping(folder.path(), &ca);
     let n1 = node(folder.path(), &ca, "n1", addr);
     join_with(&n1, "n1", Tier::Host, listening.local_addr()).await;
-    put(&n1, "e1", &engine, "n1").await;
+    let mut spec = spec("e1", &engine, "n1");
+    spec.contracts[0].model_key.layout = layout.to_owned();
+    n1.put_endpoint(&spec, Duration::from_secs(30)).await.unwrap();
     cluster.metric("weft_router_endpoints{state=\"healthy\"} 1").await;
     Started { _folder: folder, _metadata: metadata, _node: listening, engine, cluster, asked }
 }
@@ -108,4 +116,39 @@ async fn what_a_client_asks_to_have_cached_is_kept_and_reported() {
     let usage = serde_json::from_str::<Value>(&text(answer).await).unwrap()["usage"].clone();
     assert_eq!(usage["cache_creation"], json!({"ephemeral_5m_input_tokens": 0, "ephemeral_1h_input_tokens": 320}));
     assert_eq!((&usage["input_tokens"], &usage["output_tokens"]), (&json!(280), &json!(1)));
+}
+
+/// A completion of three full blocks, which asks to be kept.
+fn retained() -> String {
+    json!({"model": "sim-8b", "prompt": vec![7; 200], "prompt_cache_retention": "24h"}).to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_what_has_its_tail_is_reported_as_kept() {
+    for (layout, says) in [
+        ("tails2x1", "192 of 192 tokens for 86400 s"),
+        ("tails3x1", "0 of 192 tokens for 86400 s; the budget"),
+        ("tails1x1:next1", "128 of 192 tokens for 86400 s; this model"),
+    ] {
+        let Started { engine, cluster, .. } = &mut start_with(layout).await;
+        let answering = cluster.posting("/v1/completions", &retained());
+        let request = engine.asked().await;
+        cluster.metric("weft_router_keep_requests_total{outcome=\"told\"} 1").await;
+        request.answer_json("{}");
+        let answer = answering.await.unwrap();
+        let kept = answer.headers()["x-weft-kept"].to_str().unwrap();
+        assert!(kept.starts_with(says), "{layout}: {kept}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_kept_of_the_chunks_of_the_tier() {
+    let Started { engine, cluster, .. } = &mut start_with("vllm-tier-1").await;
+    let answering = cluster.posting("/v1/completions", &retained());
+    engine.asked().await.answer_json(TOOL);
+    let answer = answering.await.unwrap();
+    assert!(!answer.headers().contains_key("x-weft-kept"));
+    let id = answer.headers()["x-weft-request-id"].to_str().unwrap().to_owned();
+    text(answer).await;
+    assert_eq!(explained(cluster, &id).await["session"]["waits"], Value::Null);
 }

@@ -28,7 +28,7 @@ impl Ledger {
     pub(super) async fn elsewhere(&self, nodes: &Nodes, prompt: &StoredPrompt) -> u32 {
         let is_known = self.0.lock().get(&prompt.owner).is_some_and(|account| account.asked_at.elapsed() < KNOWN_FOR);
         if !is_known {
-            let nothing = request(prompt, 0, Duration::ZERO, Some(0));
+            let nothing = request(prompt, &[], Duration::ZERO, Some(0));
             let all: Vec<_> = nodes.roster().nodes.keys().cloned().collect();
             let answers = join_all(all.iter().map(|node| nodes.call::<Keep>(node, &nothing))).await;
             // A node that does not answer may keep something, but cannot say so.

@@ -54,6 +54,7 @@ mod tests {
             contract: Contract::default().id(),
             owner: Owner::NOBODY,
             blocks: vec![BlockHash::from_bytes([7; 32]); blocks].into(),
+            rule: weft_types::HitRule::default(),
         };
         let now = Instant::now();
         let mut ahead = Ahead::default();

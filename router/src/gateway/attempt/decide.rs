@@ -85,8 +85,8 @@ impl Gateway {
         let Some(Reasons { decision, guessed, at }) = picked.reasons.take() else { return };
         picked.sent_before = self.write_down(routing, picked.served, picked.number);
         let sessions = self.prompts.sessions.as_ref();
-        let stored = sessions.and_then(|_| routing.prompt.stored(picked.served, &routing.caller));
-        let promise = sessions.zip(stored.as_ref());
+        let stored = sessions.and_then(|_| routing.prompt.stored(&routing.model, picked.served, &routing.caller));
+        let promise = |stored| self.prompts.promise(&routing.prompt, picked.served, stored, &routing.retentions);
         let to = SentTo {
             number: picked.number,
             overlap: decision.considered[decision.picked].overlap,
@@ -94,7 +94,7 @@ impl Gateway {
             sent_before: picked.sent_before.map(Fingerprints::tokens_of),
             last_block: routing.prompt.last_block(picked.served),
             took: at - routing.body_read_at,
-            promise: promise.and_then(|(sessions, stored)| sessions.promise(stored, &routing.retentions)),
+            promise: stored.as_ref().and_then(promise),
             stored,
             has_failed: false,
         };
@@ -212,6 +212,7 @@ impl Routing {
             counted: self.prompt.counted,
             too_large: self.prompt.too_large,
             is_misread: self.prompt.is_misread,
+            tokens_without_tail: self.prompt.tokens_without_tail(),
             block_size: largest.unwrap_or(PromptSummary::BLOCK_UNKNOWN),
             fingerprints: self.prompt.fingerprints.clone(),
         }

@@ -98,7 +98,7 @@ impl Gateway {
         if let Some(model) = model {
             routing.model = Arc::clone(model);
         }
-        self.prompts.look_up_again(&mut routing.prompt, &routing.model);
+        self.prompts.look_again(&mut routing.prompt);
     }
 }
 

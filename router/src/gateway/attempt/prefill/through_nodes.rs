@@ -113,7 +113,7 @@ impl Gateway {
     ) {
         while missing.start < missing.end {
             sleep(LOOK_EVERY).await;
-            self.prompts.look_again(&mut routing.prompt, &routing.model);
+            self.prompts.look_again(&mut routing.prompt);
             let stored = routing.prompt.on_node(computes) / block_tokens;
             if stored > missing.start {
                 if computes.node != answers.node {
