@@ -40,6 +40,9 @@ const AWAY: &str = "the node has left the cluster or does not answer, but engine
                     on its disk and in the engines' memory return when it restarts. If its host is permanently gone, \
                     run `weft metadata node remove`";
 
+/// Most blocks in one request: 2 MiB, half of the longest message.
+const REQUEST_BLOCKS_MAX: usize = 65_536;
+
 /// Interval between reads of the directory.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -147,7 +150,17 @@ async fn in_rounds<'a, F: Future<Output = ClearResult>>(
 }
 
 async fn clear(cluster: &Cluster, node: &NodeSpec, request: &ClearRequest) -> ClearResult {
-    cluster.fabric.call::<Clear>(&target(node), request, CLEAR_WITHIN).await.map_err(|error| error.to_string())
+    let call = async |request: &ClearRequest| {
+        cluster.fabric.call::<Clear>(&target(node), request, CLEAR_WITHIN).await.map_err(|error| error.to_string())
+    };
+    let Some(blocks) = &request.blocks else { return call(request).await };
+    let mut sum = ClearResponse::default();
+    for part in blocks.chunks(REQUEST_BLOCKS_MAX) {
+        let contracts = request.contracts.clone();
+        let last = call(&ClearRequest { contracts, blocks: Some(part.to_vec()), pins: request.pins }).await?;
+        sum = ClearResponse { removed: sum.removed + last.removed, leased: sum.leased + last.leased, ..last };
+    }
+    Ok(sum)
 }
 
 /// Waits until the directory lists no more blocks of any node than the node holds. Under load that may never happen:

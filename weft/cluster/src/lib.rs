@@ -5,6 +5,7 @@
 mod audit;
 mod catalog;
 mod certs;
+mod checkpoints;
 mod clear;
 mod cluster;
 mod confirm;

@@ -6,6 +6,7 @@
 mod render;
 mod stop;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
@@ -14,6 +15,7 @@ use weft_metadata_proto::v1::{HolderMatch, StatusResponse};
 use weft_types::{HolderKey, IndexKey, MemberId, TenantId};
 
 use self::stop::Stop;
+use crate::checkpoints::Checkpoints;
 use crate::cluster::{Cluster, DEADLINE, OperatorArgs};
 use crate::fault::unknown;
 use crate::metadata::members::member;
@@ -84,7 +86,7 @@ async fn look(args: &LookupArgs, cluster: &Cluster) -> anyhow::Result<FoundHolde
     let mut applied = u64::MAX;
     let mut holders = Vec::new();
     for prefix in &hashed.prefixes {
-        let (as_of, found) = find(&client, prefix).await.context("cannot look the prompt up")?;
+        let (as_of, found) = find(&client, prefix).await?;
         applied = applied.min(as_of);
         holders.push(found);
     }
@@ -119,7 +121,8 @@ fn choose(
 /// Looks one prefix up, and finds out why each match ends. Also returns the log index of the answer.
 async fn find(client: &MetadataClient, prefix: &Prefix) -> anyhow::Result<(u64, Holders)> {
     let keys = prefix.keys();
-    let first = client.lookup_as_of(&keys, DEADLINE).await?;
+    let checkpoints = Checkpoints::look_up(client, prefix).await?;
+    let first = &checkpoints.found;
     let stops: BTreeSet<usize> = first.matches.iter().map(|found| found.blocks as usize).collect();
     let mut behind = BTreeMap::new();
     // Start with the longest matches.
@@ -128,17 +131,23 @@ async fn find(client: &MetadataClient, prefix: &Prefix) -> anyhow::Result<(u64, 
         let after = if at + 1 < keys.len() { runs(client, &keys[at + 1..]).await? } else { BTreeMap::new() };
         behind.insert(at, (from, after));
     }
-    let matches = first.matches.into_iter().map(|found| {
+    let matches = first.matches.iter().cloned().map(|found| {
         let at = found.blocks as usize;
+        let usable = checkpoints.usable(&found);
+        if usable < at {
+            return (HolderMatch { blocks: usable as u32, ..found }, Stop::NoTail { block: usable, matched: at });
+        }
         let known = behind.get(&at).map(|(from, after)| (from, after));
         let why = Stop::new(&found.grant.key, at, keys.len(), known);
         (found, why)
     });
-    Ok((first.applied, Holders { matches: matches.collect() }))
+    let mut matches: Vec<_> = matches.collect();
+    matches.sort_by_key(|(found, _)| Reverse(found.blocks));
+    Ok((first.applied, Holders { matches }))
 }
 
 /// Number of consecutive blocks that each holder has, beginning with the first of `keys`.
 async fn runs(client: &MetadataClient, keys: &[IndexKey]) -> anyhow::Result<BTreeMap<HolderKey, usize>> {
-    let found = client.lookup(keys, DEADLINE).await?;
+    let found = client.lookup(keys, DEADLINE).await.context("cannot look the prompt up")?;
     Ok(found.into_iter().map(|(grant, blocks)| (grant.key, blocks as usize)).collect())
 }

@@ -13,6 +13,7 @@ use weft_types::{
     HolderGrant, IndexKey, Lease, LeaseId, NodeId, NodeSpec, Operated, OperatorAction, Roster, TenantId, Tier,
 };
 
+use crate::checkpoints::Checkpoints;
 use crate::cluster::{Cluster, DEADLINE, OperatorArgs, target};
 use crate::confirm::ConfirmArgs;
 use crate::fault::{Fault, unknown};
@@ -84,10 +85,16 @@ pub(crate) async fn pin(args: &PinArgs) -> anyhow::Result<()> {
         .with(async |cluster| {
             let newest = cluster.newest().await?;
             let roster = newest.roster(DEADLINE).await.context("cannot read the list of models")?;
-            let hashed = prompt.hash(cluster, &operator.cluster, &roster, Salted::Tenant(tenant)).await?;
+            let mut hashed = prompt.hash(cluster, &operator.cluster, &roster, Salted::Tenant(tenant)).await?;
+            let mut has_checkpoint = true;
+            for prefix in hashed.prefixes.iter_mut().filter(|prefix| prefix.key.hit_rule().has_tails()) {
+                let listed = Checkpoints::look_up(&newest, prefix).await?.longest();
+                has_checkpoint &= select_tails(prefix, listed);
+            }
             let prefixes = hashed.filled()?;
             let keys = pinnable(&prefixes)?;
             let blocks = keys.len();
+            let tail_slots = prefixes.iter().map(|prefix| prefix.tails.len()).sum();
             let mut held = 0;
             for prefix in &prefixes {
                 let found = newest.lookup(&prefix.keys(), DEADLINE).await.context("cannot look the prompt up")?;
@@ -103,6 +110,8 @@ pub(crate) async fn pin(args: &PinArgs) -> anyhow::Result<()> {
                 lease,
                 ttl: *ttl,
                 blocks,
+                tail_slots,
+                has_checkpoint,
                 contracts: prefixes.len(),
                 tokens: covered.max().unwrap_or(0),
                 prompt_tokens: hashed.tokens,
@@ -115,9 +124,19 @@ pub(crate) async fn pin(args: &PinArgs) -> anyhow::Result<()> {
         .await
 }
 
+/// Selects the tails of a prompt's last `listed` checkpoint, and of those that requests may add at its end: they can
+/// differ from it in its last block. Returns whether the listed one is among these.
+fn select_tails(prefix: &mut Prefix, listed: usize) -> bool {
+    let end = prefix.blocks.len();
+    let first = *prefix.key.hit_rule().checkpoints_for(end.saturating_sub(1)).start();
+    prefix.select_tails(listed..=listed);
+    prefix.select_tails(first..=end);
+    listed >= first.max(1)
+}
+
 /// The blocks of a prompt under every contract of its model, since engines look blocks up under their own contract.
 fn pinnable(prefixes: &[Prefix]) -> Result<Vec<IndexKey>, Fault> {
-    let keys: Vec<IndexKey> = prefixes.iter().flat_map(|prefix| prefix.keys()).collect();
+    let keys: Vec<IndexKey> = prefixes.iter().flat_map(Prefix::with_tails).map(|hash| hash.index_key()).collect();
     match keys.len() {
         ..=Lease::BLOCKS_MAX => Ok(keys),
         blocks => Err(Fault::Usage(format!(
@@ -139,6 +158,10 @@ struct Granted {
     ttl: Duration,
     /// Number of blocks under all contracts together.
     blocks: usize,
+    /// Those of them that are slots of tails.
+    tail_slots: usize,
+    /// Whether nodes have the tails, if any, that a hit needs near the end of the prompt.
+    has_checkpoint: bool,
     contracts: usize,
     /// Tokens of the prompt that fill blocks.
     tokens: usize,
@@ -154,7 +177,8 @@ impl Granted {
             "lease": self.lease, "tenant": self.tenant.tenant, "for_s": self.ttl.as_secs(), "blocks": self.blocks,
             "contracts": self.contracts, "tokens": self.tokens, "prompt_tokens": self.prompt_tokens,
             "held_blocks": self.held, "pinned_blocks": self.tenant.pinned_blocks,
-            "lease_blocks_max": self.tenant.settings.lease_blocks_max,
+            "lease_blocks_max": self.tenant.settings.lease_blocks_max, "tail_slots": self.tail_slots,
+            "has_checkpoint": self.has_checkpoint,
         })
     }
 
@@ -177,11 +201,13 @@ impl Granted {
             tenant.pinned_blocks,
             tenant.settings.lease_blocks_max,
         );
-        if (self.held as usize) < self.blocks {
+        if (self.held as usize) < self.blocks - self.tail_slots {
             text.push_str(&format!(
                 "No node has more than {} of them now: a pin protects cached blocks, but does not load any\n",
                 self.held,
             ));
+        } else if !self.has_checkpoint {
+            text.push_str("No node has the recurrent state or the window at their end: send this prompt once\n");
         }
         text
     }
@@ -333,7 +359,7 @@ mod tests {
             let model_key = ModelKey { layout: layout.into(), ..ModelKey::default() };
             let blocks = BlockHasher::new(&model_key).prefix(&[7; 200]);
             let contract = Contract { model_key: model_key.clone(), ..Contract::default() };
-            Prefix { contract, key: model_key, blocks, owner: Owner::NOBODY }
+            Prefix { contract, key: model_key, blocks, tails: Vec::new(), owner: Owner::NOBODY }
         });
         let keys = [one.keys(), other.keys()];
         assert_eq!(pinnable(&[one, other]).unwrap(), keys.concat());

@@ -1,7 +1,9 @@
 //! Hashes a prompt from a file into blocks as a router does: with the same parsing of the request, the same template
 //! and tokenizer, the model key that the engines agreed on, and the tenant's salt.
 
+use std::collections::HashSet;
 use std::io::Read;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -93,6 +95,8 @@ pub(crate) struct Prefix {
     pub(crate) key: ModelKey,
     /// Full blocks of the prompt, from token 0.
     pub(crate) blocks: Vec<BlockHash>,
+    /// Slots of the tails that a command has selected.
+    pub(crate) tails: Vec<BlockHash>,
     /// Owner of the blocks.
     pub(crate) owner: Owner,
 }
@@ -148,10 +152,23 @@ impl Prefix {
             // Like the connector on such a host (`connectors/weft_kv/vllm/worker.py`), derive the names from the first
             // host's hashes.
             let hasher = BlockHasher::new(&contract.model_key);
-            let blocks = self.blocks.iter().map(|block| hasher.named(block.as_bytes())).collect();
-            Self { key: contract.model_key.clone(), contract, blocks, owner: self.owner }
+            let [blocks, tails] = [&self.blocks, &self.tails]
+                .map(|hashes| hashes.iter().map(|hash| hasher.named(hash.as_bytes())).collect());
+            Self { key: contract.model_key.clone(), contract, blocks, tails, owner: self.owner }
         });
         std::iter::once(self.clone()).chain(further)
+    }
+
+    /// Also selects the tails that hits of these lengths need.
+    pub(crate) fn select_tails(&mut self, ends: RangeInclusive<usize>) {
+        let selected: HashSet<_> = self.tails.iter().copied().collect();
+        let slots = self.key.hit_rule().slots(&self.blocks, ends);
+        self.tails.extend(slots.into_iter().filter(|slot| !selected.contains(slot)));
+    }
+
+    /// The blocks, then the selected tails.
+    pub(crate) fn with_tails(&self) -> Vec<BlockHash> {
+        [&self.blocks[..], &self.tails].concat()
     }
 
     /// The keys under which the directory lists the blocks.
@@ -194,6 +211,7 @@ impl PromptArgs {
     ) -> anyhow::Result<Hashed> {
         // Check the prompt and the model before reading the salt, which the audit log records.
         let (model, contracts) = served(catalog, self.model.as_deref())?;
+        let contracts = by_prompt(&model, contracts)?;
         let tokens = self.tokens(args, &model, &contracts).await?;
         let (salt, groups) = salts_of(cluster, salted).await?;
         let keys = catalog.keys(&contracts);
@@ -205,6 +223,7 @@ impl PromptArgs {
                 blocks: BlockHasher::new(&key.with_salt(&salt)).prefix(&tokens),
                 contract: contract.clone(),
                 key: key.clone(),
+                tails: Vec::new(),
                 owner: Owner::of_salt(&salt),
             });
         }
@@ -250,6 +269,24 @@ impl PromptArgs {
         check(&files, &folder, model, contracts)?;
         Ok(Some(files))
     }
+}
+
+/// Those contracts of a model whose blocks can be found by a prompt. Fails if there are none.
+fn by_prompt<'a>(model: &str, contracts: Vec<&'a Contract>) -> Result<Vec<&'a Contract>, Fault> {
+    let (tiers, others): (Vec<_>, Vec<_>) =
+        contracts.into_iter().partition(|one| one.model_key.is_of_offloading_tier());
+    for tier in tiers {
+        let why = format!(
+            "chunks that vLLM's offloading has stored for {model} cannot be selected by a prompt, since vLLM names them \
+             itself: use WeftConnector instead of WeftTier, or drop all of them with `weft clear --model {}`",
+            tier.id()
+        );
+        if others.is_empty() {
+            return Err(Fault::Refused(why));
+        }
+        eprintln!("warning: {why}");
+    }
+    Ok(others)
 }
 
 /// Returns the given folder, or downloads the files of a model on Hugging Face.
@@ -479,14 +516,23 @@ mod tests {
         let contract = Contract { model_key: key("l:host0of2"), ..Contract::default() };
         let key_now = contract.model_key.clone();
         let blocks = vec![BlockHash::from_bytes([7; 32])];
-        let first = Prefix { contract, key: key_now, blocks, owner: Owner::NOBODY };
+        let first = Prefix { contract, key: key_now, tails: blocks.clone(), blocks, owner: Owner::NOBODY };
         let hashed = Hashed { model: "m".to_owned(), tokens: 70, prefixes: vec![first] };
         let filled = hashed.filled().unwrap();
         let names: Vec<_> =
             filled.iter().map(|prefix| (&*prefix.contract.model_key.layout, prefix.blocks[0])).collect();
         let named = BlockHasher::new(&key("l:host1of2")).named(&[7; 32]);
         assert_eq!(names, [("l:host0of2", BlockHash::from_bytes([7; 32])), ("l:host1of2", named)]);
+        assert_eq!(filled[1].tails, [named]);
         assert!(hashed.only().is_ok(), "routers see a single prefix");
+    }
+
+    #[test]
+    fn chunks_of_the_tier_cannot_be_selected_by_a_prompt() {
+        let [tier, connector] = ["vllm-tier-1", "vllm-2"]
+            .map(|layout| Contract::of_one_rank(ModelKey { layout: layout.into(), ..ModelKey::default() }, 1));
+        assert!(matches!(by_prompt("m", vec![&tier]), Err(Fault::Refused(why)) if why.contains("WeftTier")));
+        assert_eq!(by_prompt("m", vec![&tier, &connector]).unwrap(), [&connector]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use weft_node::{NotTaken, Offer, OfferRequest};
 use weft_types::{BlockHash, ByteSize, EndpointSpec, NodeId, NodeSpec, Roster, TenantId};
 
+use crate::checkpoints::Checkpoints;
 use crate::cluster::{Cluster, OperatorArgs, known_node, target};
 use crate::prompt::{Prefix, PromptArgs};
 use crate::table::counted;
@@ -58,6 +59,15 @@ pub(crate) async fn run(args: &PushArgs) -> anyhow::Result<()> {
             if hashed.prefixes.iter().any(|prefix| is_loaded_at(&roster, to, prefix)) {
                 hashed.prefixes.retain(|prefix| is_loaded_at(&roster, to, prefix));
             }
+            for prefix in hashed.prefixes.iter_mut().filter(|prefix| prefix.key.hit_rule().has_tails()) {
+                // The directory does not list what the bucket has.
+                let end = match Checkpoints::look_up(&cluster.newest().await?, prefix).await?.longest() {
+                    0 => prefix.blocks.len(),
+                    listed => listed,
+                };
+                prefix.blocks.truncate(end);
+                prefix.select_tails(end..=end);
+            }
             let mut pushed = Vec::new();
             let mut budget = bytes.map_or(u64::MAX, ByteSize::bytes);
             for prefix in hashed.filled()? {
@@ -95,7 +105,8 @@ async fn push(
 ) -> anyhow::Result<Pushed> {
     let target = target(node);
     let layout = prefix.contract.model_key.layout.clone();
-    let mut pushed = Pushed { layout, blocks: prefix.blocks.len(), fetched: 0, missing: 0, why: None };
+    let needed = prefix.with_tails();
+    let mut pushed = Pushed { layout, blocks: needed.len(), fetched: 0, missing: 0, why: None };
     let offer = async |blocks: &[BlockHash], within: Duration| {
         let contract = prefix.contract.id();
         let blocks = blocks.to_vec();
@@ -104,7 +115,7 @@ async fn push(
         cluster.fabric.call::<Offer>(&target, &offer, within + ANSWER).await
     };
     let block_bytes = prefix.contract.block_bytes().max(1);
-    for mut blocks in prefix.blocks.chunks(Offer::BLOCKS_MAX) {
+    for mut blocks in needed.chunks(Offer::BLOCKS_MAX) {
         let affordable = usize::try_from(*budget / block_bytes).unwrap_or(usize::MAX);
         if affordable < blocks.len() {
             // With no time to fetch, the node only answers which blocks it lacks.

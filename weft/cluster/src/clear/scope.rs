@@ -9,11 +9,11 @@ use weft_types::{BlockHash, Contract, ContractId, NodeId, NodeSpec, Roster, Tena
 use crate::catalog::Catalog;
 use crate::cluster::{Cluster, ClusterArgs, known_node};
 use crate::fault::Fault;
-use crate::prompt::{InputArgs, PromptArgs, contracts_of};
+use crate::prompt::{InputArgs, Prefix, PromptArgs, contracts_of};
 use crate::table::counted;
 
-/// Most blocks in one request: 2 MiB, half of the longest message.
-const BLOCKS_MAX: usize = 65_536;
+/// Most blocks of a prompt, with the slots of all tails that they may have: 32 MiB of hashes.
+const BLOCKS_MAX: usize = 1 << 20;
 
 /// What to clear. Each option narrows it down.
 #[derive(Debug, clap::Args)]
@@ -78,18 +78,21 @@ impl ScopeArgs {
         let (contracts, blocks) = if self.input.is_given() {
             let prompt =
                 PromptArgs { input: self.input.clone(), model: self.model.clone(), tokenizer: self.tokenizer.clone() };
-            let hashed = prompt.hash_under(cluster, args, &stored, self.tenant.as_ref().into()).await?;
-            let filled = hashed.filled()?;
-            let contracts = filled.iter().map(|prefix| prefix.contract.id()).collect();
-            let blocks: Vec<BlockHash> = filled.iter().flat_map(|prefix| prefix.blocks.clone()).collect();
-            if blocks.len() > BLOCKS_MAX {
-                let blocks = blocks.len();
+            let mut hashed = prompt.hash_under(cluster, args, &stored, self.tenant.as_ref().into()).await?;
+            let slots = |prefix: &Prefix| prefix.blocks.len() * (1 + prefix.key.hit_rule().slots_per_block());
+            let blocks: usize = hashed.filled()?.iter().map(slots).sum();
+            if blocks > BLOCKS_MAX {
                 return Err(Fault::Usage(format!(
                     "the prompt has {blocks} blocks: at most {BLOCKS_MAX} can be cleared in one call"
                 ))
                 .into());
             }
-            (contracts, Some(blocks))
+            for prefix in &mut hashed.prefixes {
+                prefix.select_tails(0..=prefix.blocks.len());
+            }
+            let filled = hashed.filled()?;
+            let contracts = filled.iter().map(|prefix| prefix.contract.id()).collect();
+            (contracts, Some(filled.iter().flat_map(Prefix::with_tails).collect()))
         } else if let Some(model) = &self.model {
             let keys = stored.keys(&contracts_of(&stored, model)?);
             let mut first: Vec<_> = keys.into_iter().map(|(attached, _)| attached).collect();

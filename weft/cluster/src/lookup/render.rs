@@ -39,6 +39,7 @@ pub(super) fn as_json(found: &FoundHolders) -> Value {
 fn stop_json(stop: &Stop) -> Value {
     match stop {
         Stop::Whole => json!({ "why": stop.word() }),
+        Stop::NoTail { block, matched } => json!({ "why": stop.word(), "block": block, "matched": matched }),
         Stop::Unasked { block } => json!({ "why": stop.word(), "block": block }),
         Stop::Lacks { block, held_by, again } => json!({
             "why": stop.word(), "block": block, "again": again,
@@ -128,7 +129,7 @@ mod tests {
         let contract = Contract { model_key: model_key.clone(), ..Contract::default() };
         let key = model_key;
         let owner = weft_types::Owner::NOBODY;
-        let prefix = Prefix { contract, key, blocks: vec![BlockHash::ROOT; blocks], owner };
+        let prefix = Prefix { contract, key, blocks: vec![BlockHash::ROOT; blocks], tails: Vec::new(), owner };
         let key = HolderKey::Node { node: "n1".parse().unwrap(), tier: Tier::Host };
         let holder = HolderId::new(3);
         let generation = Generation::new(1);

@@ -20,6 +20,8 @@ pub(super) enum Stop {
         /// Number of blocks that the holder has directly after the missing one: it evicted or lost one from the middle.
         again: usize,
     },
+    /// The holder has `matched` blocks, but from `block` on not the tails that a hit needs.
+    NoTail { block: usize, matched: usize },
     /// The holder lacks `block`, but there were too many such positions to look each up.
     Unasked { block: usize },
 }
@@ -39,6 +41,7 @@ impl Stop {
     pub(super) fn word(&self) -> &'static str {
         match self {
             Self::Whole => "whole",
+            Self::NoTail { .. } => "no-tail",
             Self::Unasked { .. } => "unasked",
             Self::Lacks { again: 1.., .. } => "hole",
             Self::Lacks { held_by, .. } if held_by.is_empty() => "nowhere",
@@ -53,6 +56,10 @@ impl Stop {
         let tokens = |block: usize| format!("tokens {} to {}", block * block_tokens, (block + 1) * block_tokens - 1);
         match self {
             Self::Whole => "has every full block".to_owned(),
+            Self::NoTail { matched, .. } => format!(
+                "has the blocks of {} tokens, but not the recurrent state or the window at their end",
+                matched * block_tokens
+            ),
             Self::Unasked { block } => format!("{} are missing here", tokens(*block)),
             Self::Lacks { block, held_by, again } => {
                 let elsewhere = match &held_by[..] {
