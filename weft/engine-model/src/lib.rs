@@ -20,15 +20,17 @@
 //! - the same calls give the same steps.
 //!
 //! # Absent on purpose
-//! - speculative decoding, several answers to one prompt, and sliding windows;
+//! - speculative decoding, several answers to one prompt, and the time of windows and states: [`KvSize`] has their size;
 //! - the time between steps: on GPUs, engines [plan](Limits::plans_ahead) the next step during the one before.
 
 mod engine;
+mod kv_size;
 mod memory;
 mod presets;
 mod speeds;
 
 pub use engine::{Engine, Limits, Progress, Request, Sources};
+pub use kv_size::{KvSize, LayerCache};
 pub use memory::Changes;
 pub use presets::{Gpu, Model, kv_tokens, speeds};
 pub use speeds::Speeds;

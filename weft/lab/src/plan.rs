@@ -13,6 +13,7 @@
 
 mod fleet;
 mod metrics;
+mod model_config;
 mod picture;
 mod report;
 mod source;
@@ -22,11 +23,12 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use weft_command::fault::Fault;
-use weft_engine_model::{Gpu, Model};
+use weft_engine_model::{Gpu, KvSize, Model};
 use weft_route_sim::{Engine, NAMES, Setup};
 use weft_types::ByteSize;
 
 use self::fleet::{Fleet, Size};
+use self::model_config::KvDtype;
 use self::report::{Engines, Report};
 use self::source::{Load, Source, Taken};
 use crate::replay::{Loop, speed};
@@ -93,6 +95,16 @@ struct FleetArgs {
     /// Model that the engines serve, or the one that is most like it.
     #[arg(long, default_value = "llama-3.1-8b", value_parser = Model::ALL.map(|model| model.name))]
     model: String,
+    /// The config.json of the model that they serve, or its folder, for the size of its KV cache. Speeds and the size of
+    /// the weights remain those of --model.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["kv_bytes", "like_up"])]
+    model_config: Option<PathBuf>,
+    /// Type of the KV cache of --model-config, as the engines' option of this name.
+    #[arg(long, value_enum, default_value = "auto", requires = "model_config")]
+    kv_cache_dtype: KvDtype,
+    /// The engines draft with the MTP layers of --model-config, which have a KV cache, too.
+    #[arg(long, requires = "model_config")]
+    mtp: bool,
     /// GPU that they run on.
     #[arg(long, default_value = "h100", value_parser = Gpu::ALL.map(|gpu| gpu.name))]
     gpu: String,
@@ -159,7 +171,7 @@ pub(crate) async fn run(args: PlanArgs) -> anyhow::Result<()> {
 }
 
 impl PlanArgs {
-    fn simulate(&self, source: &Source, fleet: Fleet) -> anyhow::Result<Report> {
+    fn simulate(&self, source: &Source, mut fleet: Fleet) -> anyhow::Result<Report> {
         let requests = self.requests.map_or(usize::MAX, |requests| usize::try_from(requests).unwrap_or(usize::MAX));
         let block_tokens = self.trace_block_tokens;
         let arrivals = self.arrivals;
@@ -167,6 +179,10 @@ impl PlanArgs {
         let taken = Taken { block_tokens, requests, arrivals, speed };
         let sizes = self.fleet.sizes()?;
         let load = Load::read(source, &taken, &fleet.setup.engine)?;
+        fleet.add_tails(&load.workload, self.fleet.gpus);
+        if let Some(tokens) = self.fleet.device_tokens.filter(|_| fleet.kv_size.is_some()) {
+            fleet.setup.engine.device_tokens = tokens;
+        }
         let engines = match self.fleet.engines {
             Some(engines) => usize::try_from(engines)?,
             None if self.fleet.like_up => usize::from(up::ENGINES),
@@ -194,7 +210,9 @@ impl FleetArgs {
             let wrong = "--prefill, --kv-bytes and --disk-gbps have to be over 0, and --peer-gbps at least 0";
             return Err(Fault::Usage(wrong.to_owned()).into());
         }
-        let engine = self.engine();
+        let read = |path| model_config::read(path, self.kv_cache_dtype, self.mtp);
+        let kv_size = self.model_config.as_deref().map(read).transpose()?;
+        let engine = self.engine(kv_size.as_ref());
         if engine.device_tokens < DEVICE_TOKENS_MIN {
             let Self { model, gpu, gpus, .. } = self;
             let wrong =
@@ -213,10 +231,16 @@ impl FleetArgs {
             index_lag_s: fleet::INDEX_LAG_S,
             ..Setup::default()
         };
-        Ok(Fleet { setup, routing: self.routing.clone(), disk_bytes_per_s: self.disk_gbps * 1e9 })
+        Ok(Fleet {
+            setup,
+            routing: self.routing.clone(),
+            disk_bytes_per_s: self.disk_gbps * 1e9,
+            kv_size,
+            tail_bytes: 0.0,
+        })
     }
 
-    fn engine(&self) -> Engine {
+    fn engine(&self, kv_size: Option<&KvSize>) -> Engine {
         let Self { prefill, device_tokens, kv_bytes, .. } = *self;
         if self.like_up {
             let whole = |number: Option<f64>, default| number.map_or(default, |number| number.round() as u32);
@@ -227,10 +251,11 @@ impl FleetArgs {
         if let Some(prefill) = prefill {
             engine.speeds = engine.speeds.times(prefill / engine.tokens_per_s());
         }
-        if let Some(kv_bytes) = kv_bytes {
+        if let Some(kv_bytes) = kv_size.map(|size| size.token_bytes(self.gpus)).or(kv_bytes) {
             engine.speeds.context_s *= kv_bytes / engine.kv_bytes;
             engine.device_tokens = (engine.device_tokens as f64 * engine.kv_bytes / kv_bytes) as u64;
-            engine.kv_bytes = kv_bytes;
+            // Nodes store once what several GPUs have copies of.
+            engine.kv_bytes = kv_size.map_or(kv_bytes, |size| size.token_bytes(1));
         }
         engine.device_tokens = device_tokens.unwrap_or(engine.device_tokens);
         engine
@@ -313,6 +338,26 @@ mod tests {
         for text in ["GPUs needed", "weft, 1GB of disk", "without weft", "4MiB", "&lt;b&gt;.jsonl"] {
             assert!(svg.contains(text), "{text} is not in the picture");
         }
+    }
+
+    #[test]
+    fn the_states_of_a_model_take_room_from_its_blocks() {
+        let folder = tempfile::tempdir().unwrap();
+        let trace = folder.path().join("trace.jsonl");
+        let mix = Mix { chat: 1.0, tool: 0.0, agent: 0.0 };
+        let shape =
+            Shape { seed: 1, requests: 300, span: Duration::from_secs(60), length_scale: 0.1, block_tokens: 64, mix };
+        workload::write(&trace, &generate(&shape)).unwrap();
+        let [small, large] = [1, 1 << 22].map(|channels| {
+            let config = serde_json::json!({
+                "layer_types": ["conv", "attention"], "conv_L_cache": 3, "conv_dim": channels, "kv_lora_rank": 128,
+            });
+            std::fs::write(folder.path().join("config.json"), config.to_string()).unwrap();
+            let options = "--trace-block-tokens 64 --engines 1 --device-tokens 14000 --host-memory 256MiB --disk 0B";
+            plan(&trace, &format!("{options} --model-config {}", folder.path().display())).unwrap()
+        });
+        assert!(small.to_string().contains("256 bytes per token"), "{small}");
+        assert!(large.rows[0].figures.hit_rate + 0.02 < small.rows[0].figures.hit_rate, "{small}{large}");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::thread;
 
 use serde::{Serialize, Serializer};
 use weft_command::fault::Fault;
+use weft_engine_model::KvSize;
 use weft_route_sim::{Disk, Host, Run, Setup, Workload, rule, simulate};
 use weft_types::ByteSize;
 
@@ -30,6 +31,10 @@ pub(super) struct Fleet {
     /// Routing rule without weft.
     pub(super) routing: String,
     pub(super) disk_bytes_per_s: f64,
+    /// The KV cache according to the model's configuration, if there is one.
+    pub(super) kv_size: Option<KvSize>,
+    /// Room that windows and recurrent states take, in bytes for each stored token.
+    pub(super) tail_bytes: f64,
 }
 
 /// A size as people write it: disks are sold in decimal units.
@@ -102,6 +107,21 @@ impl Fleet {
         Self { setup: Setup { replicas: engines, ..self.setup }, ..self.clone() }
     }
 
+    /// Has one checkpoint for each request take room in all caches, spread over the tokens that the request adds.
+    pub(super) fn add_tails(&mut self, workload: &Workload, gpus: u32) {
+        let Some(size) = &self.kv_size else { return };
+        let requests = &workload.requests;
+        let prompts: f64 = requests.iter().map(|request| f64::from(request.input_tokens)).sum();
+        let added = (prompts * (1.0 - workload.bound()) / requests.len() as f64).max(1.0);
+        self.tail_bytes = size.tail_bytes(added) / added;
+        let tokens = &mut self.setup.engine.device_tokens;
+        let beside_tails = *tokens as f64 / (1.0 + self.tail_bytes / size.token_bytes(gpus));
+        // A running request has one tail, however long it is.
+        let lengths = requests.iter().map(|request| u64::from(request.input_tokens) + u64::from(request.output_tokens));
+        let longest = lengths.max().unwrap_or(0) + 2 * u64::from(workload.block_tokens);
+        *tokens = longest.max(beside_tails as u64).min(*tokens);
+    }
+
     /// Runs the engines on their own.
     pub(super) fn alone(&self, workload: &Workload) -> anyhow::Result<Figures> {
         Ok(Figures::of(&self.run_alone(workload)?))
@@ -113,7 +133,7 @@ impl Fleet {
 
     /// Runs them with weft.
     fn with(&self, size: Size, workload: &Workload) -> anyhow::Result<Run> {
-        let tokens = |size: ByteSize| (size.bytes() as f64 / self.setup.engine.kv_bytes) as u64;
+        let tokens = |size: ByteSize| (size.bytes() as f64 / (self.setup.engine.kv_bytes + self.tail_bytes)) as u64;
         let disk = Disk { tokens: tokens(size.disk), bytes_per_s: self.disk_bytes_per_s };
         let setup = Setup {
             host: Some(Host { tokens: tokens(size.host_memory), bytes_per_s: HOST_BYTES_PER_S }),

@@ -108,6 +108,16 @@ fn assumptions(load: &Load, fleet: &Fleet, of: &Engines) -> Vec<String> {
         setup.engine.tokens_per_s(),
         setup.engine.device_tokens
     ));
+    if let Some(size) = &fleet.kv_size {
+        all.push(format!("By --model-config, the KV cache has {:.0} bytes per token", size.token_bytes(1)));
+        if fleet.tail_bytes > 0.0 {
+            all.push(format!(
+                "Windows and recurrent states take {:.0} bytes where a prompt ends, which adds {:.0} per stored token",
+                size.tail_bytes(f64::INFINITY),
+                fleet.tail_bytes
+            ));
+        }
+    }
     if of.are_guessed {
         all.push(format!(
             "{} engines are the fewest without long queues today: say how many you have with --engines",
