@@ -25,15 +25,20 @@ ENGINES ?= target/engines
 # Versions of vLLM that `make versions` tests: by default, the oldest and the newest that weft supports.
 VLLM ?= $(shell sed -n 's/^TESTED.*("\([^"]*\)".*"\([^"]*\)")$$/\1 \2/p' connectors/weft_kv/vllm/versions.py)
 
-# Folder in which `make versions` keeps vLLM's classes, and what they import.
+# Folder in which `make versions` keeps vLLM's classes.
 VERSIONS ?= target/versions
 
-# Runs the tests of `make versions`, once weft is built and `versions-tools` is done.
-TEST_VERSIONS = tests/versions/run.sh $(abspath $(VERSIONS)) $(abspath $(BUILT))/debug $(VLLM)
+# Run the tests of `make versions` and `make models`, once weft is built and `versions-tools` is done.
+TEST_VERSIONS = tests/versions/run.sh $(abspath $(ENGINES)/venv/bin/python $(VERSIONS) $(BUILT)/debug) $(VLLM)
+TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
+
+# Folder in which `make verify` installs ruff and mypy, and the Python code that they check, from connectors/.
+LINTERS ?= target/linters
+LINTED = . ../tests/engines ../tests/models ../tests/versions
 
 # Runs `make gpu` on a CPU, with a stand-in for the driver and a small model, once `versions-tools` is done.
 TEST_GPU = mkdir -p target/gpu/driver && ln -sf $(abspath $(BUILT))/debug/libweft_gpu_driver.so target/gpu/driver/libcuda.so.1 && \
-	LD_LIBRARY_PATH=$(abspath target/gpu/driver) $(VERSIONS)/venv/bin/python tests/gpu/run.py --programs $(BUILT)/debug --out target/gpu
+	LD_LIBRARY_PATH=$(abspath target/gpu/driver) $(ENGINES)/venv/bin/python tests/gpu/run.py --programs $(BUILT)/debug --out target/gpu
 
 # Cargo's target folder.
 BUILT = $(or $(CARGO_TARGET_DIR),target)
@@ -67,7 +72,7 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 	$$sudo apt-get update -qq && \
 	$$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1) >/dev/null )
 
-.PHONY: help up test gateway engines versions gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools crates versions-tools kubernetes containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
+.PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools crates versions-tools kubernetes containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -78,23 +83,32 @@ up: setup ## build weft, start a cluster on loopback, and replay a workload with
 	@echo "Starting a cluster, and replaying a workload on it twice, which takes a minute and a half ..."
 	@$(BUILT)/debug/weft up $(if $(TRACE),--trace $(TRACE)) $(ARGS)
 
-test: setup fault-tools ## run unit, simulation and multi-process tests, those of the packages and of the Helm chart that need no running cluster, and `make versions`
-	@# Gets vLLM's classes while cargo builds: a gigabyte, the first time. If that fails, it is tried again below.
+test: setup fault-tools ## run unit, simulation and multi-process tests, those of the packages and of the Helm chart that need no running cluster, `make versions` and `make models`
+	@# Gets the engines while cargo builds: 4 GB, the first time. If that fails, it is tried again below.
 	@$(MAKE) versions-tools >/dev/null 2>&1 & $(MAKE) --no-print-directory crates; status=$$?; wait; exit $$status
-	@$(MAKE) --no-print-directory chart-tools || { echo "All tests of crates have passed. The chart's, and those of 'make versions', did not run."; exit 1; }
-	PROGRAMS=$(BUILT)/debug target/chart/venv/bin/pytest -q -p no:cacheprovider tests/chart tests/packages
-	@$(MAKE) --no-print-directory versions-tools || { echo "All tests have passed but those of 'make versions', which did not run."; exit 1; }
+	@$(MAKE) --no-print-directory chart-tools || { echo "All tests of crates have passed. The chart's, and those with engines, did not run."; exit 1; }
+	WEFT=$(BUILT)/debug/weft PROGRAMS=$(BUILT)/debug target/chart/venv/bin/pytest -q -p no:cacheprovider tests/chart tests/packages
+	@$(MAKE) --no-print-directory versions-tools || { echo "All tests have passed but those with engines, which did not run."; exit 1; }
 	$(TEST_VERSIONS)
+	$(TEST_MODELS)
 	$(TEST_GPU)
 
-engines: setup wheel ## run tests with real engines on a CPU (installs vLLM, SGLang and LMCache, 4 GB), and lint the Python code
+engines: setup wheel ## run tests with real engines on a CPU (installs vLLM, SGLang and LMCache, 4 GB)
 	@command -v redis-cli >/dev/null || $(call install,redis-tools)
 	$(WEFT_FOR_TESTS) --lib
 	$(ENGINES)/venv/bin/pip install --quiet --no-deps --force-reinstall $(ENGINES)/wheel/weft_kv-*.whl
-	cd connectors && $(abspath $(ENGINES))/venv/bin/ruff check . ../tests/engines && $(abspath $(ENGINES))/venv/bin/ruff format --check . ../tests/engines && $(abspath $(ENGINES))/venv/bin/mypy
 	PATH=$(abspath $(ENGINES))/venv/bin:$$PATH ENGINES_WEFT=$(abspath $(BUILT))/debug/weft $(ENGINES)/venv/bin/python -m unittest discover -v -s tests/engines
+	$(TEST_MODELS) released
 
-versions: setup ## test the connector with the classes of versions of vLLM, without a model (VLLM="0.33.0 0.34.0"; installs torch, 2 GB)
+models: setup versions-tools ## test identity, verification and families of models with whole engines of vLLM and tiny models (ARGS=test_identity)
+	$(WEFT_FOR_TESTS) --lib
+	$(TEST_MODELS) $(ARGS)
+
+measurements: setup versions-tools ## measure honest and faulty deviations of KV, the checksum of weights, and bytes a token (downloads a small model)
+	$(WEFT_FOR_TESTS) --lib
+	$(TEST_MODELS) tolerance sizes
+
+versions: setup ## test the connector with the classes of versions of vLLM, without a model (VLLM="0.33.0 0.34.0"; installs the engines, 4 GB)
 	@$(MAKE) --no-print-directory versions-tools
 	$(WEFT_FOR_TESTS) --lib
 	$(TEST_VERSIONS)
@@ -136,7 +150,7 @@ upgrade: setup ## replace the processes of the last release, one by one and unde
 	$(WEFT_FOR_TESTS)
 	@tests/upgrade/rolling.py --weft $(BUILT)/debug/weft $(if $(filter command,$(origin RELEASED)),--released $(RELEASED))
 
-verify: setup ## check formatting, lints and documentation, without changing files
+verify: setup verify-python ## check formatting, lints, types and documentation, without changing files
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	@# A router alone, which needs other code only in the package weft.
@@ -265,11 +279,20 @@ crates:
 	$(CARGO) test --locked --workspace
 	CARGO_PROFILE_DEV_OPT_LEVEL=2 $(CARGO) test --locked -p weft-index --features shuttle --lib interleaved
 
-# Gets vLLM's classes, and what they import.
+# The part of `make verify` for Python.
+verify-python:
+	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)
+	@[ -d $(LINTERS) ] || python3 -m venv $(LINTERS)
+	@$(LINTERS)/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
+	cd connectors && export PATH=$(abspath $(LINTERS))/bin:$$PATH && ruff check $(LINTED) && ruff format --check $(LINTED) && mypy
+
+# Gets the engines for a CPU, and the classes of other versions of vLLM.
 versions-tools:
 	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)
-	@tests/versions/install.sh $(VERSIONS)/venv && $(VERSIONS)/venv/bin/python tests/versions/wheels.py $(VERSIONS) $(VLLM) || { \
-		echo "vLLM's classes, or what they import, are missing. They take Python with venv (apt-get install python3-venv), and packages from PyPI."; \
+	@# vLLM's kernels for CPUs link it.
+	@PATH=$$PATH:/sbin ldconfig -p | grep -q libnuma || $(call install,libnuma1)
+	@tests/engines/install.sh $(ENGINES)/venv && $(ENGINES)/venv/bin/python tests/versions/wheels.py $(VERSIONS) $(VLLM) || { \
+		echo "The engines, or vLLM's classes, are missing. They take Python with venv (apt-get install python3-venv), and packages from PyPI."; \
 		exit 1; }
 
 # Tools that inject faults into networks, disks and clocks. Tests that need a missing tool are skipped with a message.

@@ -1,0 +1,38 @@
+"""An unchanged deployment hits what the connectors of the last release have stored. Needs that commit in git's history."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from processes import await_that, connector, tier
+from weft_kv import _native
+
+from fleet import Fleet, ids
+
+RELEASE = "f29358a9"
+
+
+class Released(Fleet):
+    def released(self) -> None:
+        """Use the release's Python package, with today's extension module."""
+        folder = self.root / f"released-{os.getpid()}"
+        folder.mkdir()
+        files = subprocess.check_output(["git", "archive", f"{RELEASE}:connectors", "weft_kv"], cwd=Path(__file__).parents[2])
+        subprocess.run(["tar", "-x"], input=files, cwd=folder, check=True)
+        for name in [name for name, module in sys.modules.items() if name.startswith("weft_kv") and module is not _native]:
+            del sys.modules[name]
+        sys.path.insert(0, str(folder))
+        os.environ["VLLM_PLUGINS"] = ""
+
+    def test_only_an_unchanged_engine_hits(self):
+        for model, how in (("llama", connector), ("gemma3", connector), ("deepseek_v3", connector), ("qwen35", tier)):
+            with self.subTest(model):
+                old = self.start(model, how, weft={"verify_share": None}, prepare=self.released)
+                stored = await_that("it has stored", lambda old=old: (hit := old.ask_anew(ids(1))).cached and hit)
+                self.assertNotIn("weft: identity", old.log.read_text())
+                old.stop()
+                self.assertEqual(self.engine(model, how, load_format="dummy").ask(ids(1)).cached, 0)
+                self.assertEqual(self.engine(model, how, node=2).ask(ids(1)), stored)
+                self.assertEqual(self.engine(model, how, additional_config={"novelty": 1}).ask(ids(1)).cached, 0)
+            self.doCleanups()
