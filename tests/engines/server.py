@@ -105,7 +105,7 @@ class SglangServer(Server):
             "disaggregation_mode": mode,
             "disaggregation_transfer_backend": "nixl",
         }
-        flags = ["--disable-cuda-graph", "--disable-overlap-schedule", "--skip-server-warmup", "--enable-cache-report"]
+        flags = ["--disable-overlap-schedule", "--skip-server-warmup", "--enable-cache-report"]
         cores = ",".join(map(str, sorted(os.sched_getaffinity(0))))
         environment = {"SGLANG_CPU_OMP_THREADS_BIND": cores, "OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
         command = [sys.executable, str(HERE / "sglang_server.py"), *flags, *options(settings)]
