@@ -6,11 +6,12 @@ VENV=$1
 HERE=$(dirname "$(readlink -f "$0")")
 TORCH=2.13.0
 VLLM=0.32.0
-SGLANG=0.5.23
+SGLANG=${SGLANG:-1.0.1}
 LMCACHE=0.5.7.post1
 NIXL=1.5.1
 MARK="$VENV/installed-torch-$TORCH-vllm-$VLLM-sglang-$SGLANG-lmcache-$LMCACHE-nixl-$NIXL"
 [ -e "$MARK" ] && exit 0
+rm -f "$VENV"/installed-torch-*
 
 python3 -m venv "$VENV"
 PIP="$VENV/bin/pip install --quiet --no-cache-dir --disable-pip-version-check"
@@ -22,6 +23,7 @@ $PIP -r "$VENV/requirements.txt"
 $PIP --no-deps xgrammar==0.2.8 apache-tvm-ffi
 # SGLang names kernels for GPUs, and other versions of what is there; it imports triton, a gigabyte, and uses none of it here.
 $PIP --no-deps "sglang==$SGLANG" triton==3.7.1 torchvision==0.28.0 orjson IPython traitlets gguf nvidia-ml-py xxhash soundfile
+$PIP --no-deps "meteorjson>=3.13,<4"
 # LMCache names CUDA, too.
 $PIP --no-deps "lmcache==$LMCACHE" sortedcontainers aiofile caio aiofiles redis opentelemetry-exporter-prometheus nvtx
 # What vLLM's NixlConnector sends blocks by. It names builds for two versions of CUDA: torch's is enough.

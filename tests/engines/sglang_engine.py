@@ -23,7 +23,6 @@ ON_CPU = {
     "device": "cpu",
     "attention_backend": "torch_native",
     "sampling_backend": "pytorch",
-    "disable_cuda_graph": True,
     "disable_overlap_schedule": True,
     "mem_fraction_static": 0.2,
     "max_total_tokens": 4096,

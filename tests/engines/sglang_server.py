@@ -13,8 +13,8 @@ from sglang.srt.server_args import prepare_server_args
 
 import cpu_hicache  # noqa: F401 - makes the cache run on a CPU
 
-# By default, SGLang takes all KV memory for a GPU's.
-conn._normalize_kv_mem_kinds = lambda _kinds, count: ["DRAM"] * count  # noqa: SLF001
+# By default, SGLang takes all KV memory for a GPU's. The second name is that of SGLang 0.5.
+conn.normalize_kv_mem_kinds = conn._normalize_kv_mem_kinds = lambda _kinds, count: ["DRAM"] * count  # noqa: SLF001
 
 if __name__ == "__main__":
     run_server(prepare_server_args(sys.argv[1:]))
