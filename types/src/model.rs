@@ -23,7 +23,7 @@
 //!
 //! ```text
 //! name[-1] = nothing; with a salt SHA-256("sglang-cache-namespace-v1" ‖ 0 ‖ 1 ‖ u64-LE byte length ‖ salt)
-//! name[i]  = SHA-256(name[i-1] ‖ tokens of block i, each u32-LE)
+//! name[i]  = SHA-256(name[i-1] ‖ tokens of block i, each u32-LE; with `next1` each followed by the one after it)
 //! hash[i]  = BLAKE3 keyed_hash(seed without a salt, name[i] in hexadecimal digits)
 //! ```
 
@@ -201,7 +201,17 @@ impl BlockHasher {
         if let Some(first) = &self.names {
             let (before, tokens) = message.split_at(BlockHash::LEN);
             let before = if number == 0 { first.as_slice() } else { before };
-            let name: [u8; 32] = Sha256::new().chain_update(before).chain_update(tokens).finalize().into();
+            let mut name = Sha256::new_with_prefix(before);
+            if self.lookahead == 0 {
+                name.update(tokens);
+            } else {
+                let own = &tokens[..self.block_size.tokens() * TOKEN_BYTES];
+                let with_next = [own, &tokens[tokens.len() - TOKEN_BYTES..]].concat();
+                for pair in with_next.windows(2 * TOKEN_BYTES).step_by(TOKEN_BYTES) {
+                    name.update(pair);
+                }
+            }
+            let name: [u8; 32] = name.finalize().into();
             return Chained { hash: self.named(hex::encode(name).as_bytes()), count: number + 1, link: name };
         }
         let (public, seed) = &self.public;

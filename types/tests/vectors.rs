@@ -146,3 +146,18 @@ fn the_lookahead_is_the_last_extra_key() {
         assert_eq!(growing.hashes(), hasher.prefix(&tokens));
     }
 }
+
+/// The names are those of `get_storage_hash_str` in SGLang 1.0.1, for a key with `is_bigram`.
+#[test]
+fn with_a_draft_model_sglang_names_blocks_by_pairs_of_tokens() {
+    let names = [
+        "f721fe42aac11dcbfd1a17f24cc5765a0d5b6bc264d1c0b6581d775a7344c11f",
+        "c35ad698917936a474f7e55f3a4855eaee20585cd0bf156b1ae3a62666ba7220",
+    ];
+    let layout = "sglang-hicache-1:bfloat16:next1".to_owned();
+    let block_tokens = BlockSize::new(4).unwrap();
+    let hasher = BlockHasher::new(&ModelKey { layout, block_tokens, ..ModelKey::default() });
+    let stored = names.map(|name| hasher.named(name.as_bytes()));
+    assert_eq!(hasher.prefix(&[1, 2, 3, 4, 5, 6, 7, 8, 9]), stored);
+    assert_eq!(hasher.prefix(&[1, 2, 3, 4, 5, 6, 7, 8]), stored[..1]);
+}

@@ -30,6 +30,8 @@ class Engine:
     """Tokens of the sliding window."""
     shortest_hit: int = 0
     """SGLang loads no hit of fewer tokens."""
+    names_pairs: bool = False
+    """Whether SGLang names pages by each token and the next, as it does for EAGLE and MTP."""
 
     @classmethod
     def of(cls, scheduler: Any) -> Self:  # noqa: ANN401 - SGLang has no types here
@@ -57,6 +59,7 @@ class Engine:
             sources={str(spec.pool_name): str(spec.indices_from_pool) for spec in specs},
             window=scheduler.sliding_window_size or 0,
             shortest_hit=getattr(scheduler.tree_cache, "prefetch_threshold", 0),
+            names_pairs=scheduler.spec_algorithm.is_eagle(),
         )
 
 

@@ -79,9 +79,8 @@ class Session:
         """The last epoch whose decision did not come in time. Nobody waits for it again."""
         self._uncounted: Counter[str | None] = Counter()
         self._is_closed = False
-        ranks.publish(
-            "model", contract.model_of(config, engine.arguments, getattr(pools[KV], "storage_format_tag", None), settings)
-        )
+        model = contract.model_of(config, engine.arguments, getattr(pools[KV], "storage_format_tag", None), settings)
+        ranks.publish("model", model._replace(layout=f"{model.layout}:next1") if engine.names_pairs else model)
         ranks.publish("shape", RankShape(engine.host, self.shapes))
         self._agreement = Agreement(ranks, engine.settings, settings.revision_file, may_inherit=engine.may_inherit)
 
