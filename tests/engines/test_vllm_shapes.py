@@ -88,12 +88,11 @@ class Hosts(Shapes, unittest.TestCase):
     ranks = 2
 
     def engine(self, name: str, node: int | None = None) -> Engine:
-        if node is None:
-            return super().engine(name)
-        first, second = (f"{SUBNET}.{60 + 2 * node + host}" for host in range(2))
+        # The engine without weft is on two hosts, too: sums over a network are rounded differently.
+        first, second = (f"{SUBNET}.{60 + 2 * (node or 0) + host}" for host in range(2))
         self.split = self.split | {"nnodes": 2, "master_addr": first}
         with mock.patch.dict("os.environ", VLLM_HOST_IP=second):
-            settings = self.settings(name, 3 - node) | {"node_rank": 1, "headless": True}
+            settings = self.settings(name, node and 3 - node) | {"node_rank": 1, "headless": True}
             self.addCleanup(Server(self.root / "model", self.root / f"{name}-1.log", second, settings).kill)
         with mock.patch.dict("os.environ", VLLM_HOST_IP=first):
             return super().engine(name, node)
