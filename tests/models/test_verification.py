@@ -37,6 +37,8 @@ def other_kernels() -> None:
         layer.cpu_linear = linear
 
     mock.patch("vllm.model_executor.layers.utils.dispatch_cpu_unquantized_gemm", dispatch).start()
+    # These weights are not repacked, so they have another checksum.
+    without_identity()
 
 
 class Faults(Situations, Fleet):
@@ -61,7 +63,7 @@ class Honest(Fleet):
     def test_a_thousand_comparisons_with_other_batches_chunks_and_kernels_raise_no_alarm(self):
         mismatches = self.counter(MISMATCHES)
         for model, how in (("llama", connector), ("gpt_oss", connector), ("qwen3_next", connector), ("llama", tier)):
-            matches, one = self.counter(MATCHES), self.engine(model, how)
+            matches, one = self.counter(MATCHES), self.engine(model, how, prepare=without_identity)
             two = self.engine(
                 model, how, weft={"verify_share": 1}, prepare=other_kernels, max_num_seqs=3, max_num_batched_tokens=107
             )

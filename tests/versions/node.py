@@ -72,6 +72,14 @@ class Node:
             lines = answer.read().decode().splitlines()
         return sum(float(line.rpartition(" ")[2]) for line in lines if re.match(rf"{name}[ {{]", line))
 
+    def is_populating(self) -> bool:
+        """Whether the node still faults in its memory. Until then, it evicts blocks from the part that it has."""
+        try:
+            return any("weft-populate" in name.read_text() for name in Path(f"/proc/{self.process.pid}/task").glob("*/comm"))
+        except OSError:
+            # A thread has just ended.
+            return True
+
     def stop(self) -> None:
         self.process.kill()
         self.process.wait()

@@ -36,6 +36,7 @@ class Shapes(Fixture):
         for node in nodes:
             self.addCleanup(node.stop)
         one, two = (self.shaped(name, shape, nodes) for name in ("one", "two"))
+        await_that("the nodes have all their memory", lambda: not any(node.is_populating() for node in nodes))
         pool, block = two.core.scheduler.kv_cache_manager.block_pool, two.core.scheduler.block_size
         free, prompt = pool.get_num_free_blocks(), ids(1, 2600)
         self.assertEqual(self.cached(one, prompt), 0)
@@ -47,7 +48,8 @@ class Shapes(Fixture):
         # The second engine has the front of the next turn itself.
         turn = prompt + ids(2, 1000)
         self.cached(one, turn)
-        self.assertGreaterEqual(self.cached(two, turn), self.cached(one, turn))
+        own = self.cached(one, turn)
+        self.assertGreaterEqual(self.cached(two, turn), own)
 
         for engine in (one, two):
             self.assertTrue(engine.core.reset_prefix_cache())
