@@ -137,6 +137,8 @@ class Vllm(ClusterFixture, unittest.TestCase):
         self.revision.write_text("step-1")
         for engine in (self.one, self.two):
             self.assertEqual(engine.ask({"updated": True}), {"cleared": True})
+            # An engine names its weights when it next computes.
+            engine.generate(["x"], tokens=1)
         await_that("blocks of the old weights are not looked for", lambda: found() == [0, 0])
         self.assertEqual([result["cached"] for result in self.one.generate(PROMPTS)], [0, 0])
         await_that("those of the new ones are found", lambda: found() == full)

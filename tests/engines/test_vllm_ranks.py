@@ -3,10 +3,12 @@
 Each rank loads what the other one computed.
 """
 
+import re
+import runpy
 import unittest
 
 from fixture import ClusterFixture
-from processes import SUBNET, Engine, await_that, connector, metric
+from processes import HERE, SUBNET, Engine, await_that, connector, metric
 from server import Server, complete
 from test_vllm import BLOCK, PROMPTS, loadable
 
@@ -54,6 +56,20 @@ class Ranks(ClusterFixture, unittest.TestCase):
             picked = complete(f"http://{SUBNET}.31:8080", PROMPTS[0], max_tokens=2)["endpoint"]
             served[int(picked.removeprefix("engine-dp"))] += 1
             self.assertEqual(answered(), served)
+
+    def test_ranks_that_each_have_some_of_the_experts_have_one_identity(self):
+        """On a CPU, vLLM starts such an engine, but cannot compute with it: it lacks `all_gatherv`."""
+        models = runpy.run_path(HERE.parent / "models/tiny_models.py")
+        models["make"]("qwen3_next", self.root / "experts")
+        settings = connector(self.cluster.engine(2, "experts") | {"model": "experts", "load_deadline": 5.0, "deadline": 5.0})
+        settings |= {"data_parallel_size": RANKS, "api_server_count": 1}
+        server = Server(self.root / "experts", self.root / "experts.log", f"{SUBNET}.61", settings)
+        self.addCleanup(server.stop)
+        server.ready()
+        log = (self.root / "experts.log").read_text()
+        first, second = re.findall(r"weft: identity (\w+)", log)
+        self.assertEqual(first, second)
+        self.assertNotIn("weft cannot read", log)
 
 
 if __name__ == "__main__":
