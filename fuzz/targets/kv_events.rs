@@ -25,7 +25,7 @@ fuzz_target!(|input: &[u8]| {
     for bytes in batches(input) {
         let Ok(batch) = Batch::decode(bytes) else { continue };
         for event in batch.events {
-            blocks.apply(event, &mut changes);
+            blocks.apply(event, &[], &mut changes);
         }
         for change in changes.drain(..) {
             match change {

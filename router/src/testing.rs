@@ -6,12 +6,13 @@ use bytes::{Buf, Bytes};
 use http::StatusCode;
 use tokio::runtime::{Builder, Runtime};
 use weft_engines::salt_mask::Mask;
+use weft_engines::upstream;
 use weft_prompts::scan::Scan;
 
 use crate::config::Config;
 use crate::gateway::Gateway;
 use crate::usage::Tail;
-use crate::{ext_proc, router, upstream};
+use crate::{ext_proc, router};
 
 /// The body with this `cache_salt` in place of any other; `None`: it is refused.
 #[must_use]
