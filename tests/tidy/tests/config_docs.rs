@@ -27,7 +27,7 @@ const ROLES: &[(&str, &[&str])] = &[
             "router/policy/src/rate.rs",
         ],
     ),
-    ("engine-sim", &["weft/engine-sim/src/config.rs", "weft/engine-sim/src/speeds.rs"]),
+    ("engine-sim", &["lab/engine-sim/src/config.rs", "lab/engine-sim/src/speeds.rs"]),
 ];
 
 const HEAD: &str = "# Configuration\n\n\

@@ -29,7 +29,7 @@ struct Engine {
 
 impl Engine {
     async fn start(change: impl FnOnce(&mut Config)) -> Self {
-        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../assets/sim-8b");
+        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../weft/assets/sim-8b");
         let mut config = Config::new("e1".parse().unwrap(), folder);
         config.addr = "127.0.0.1:0".parse().unwrap();
         config.pace = Pace { speed: FAST, ..Pace::default() };

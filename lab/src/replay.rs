@@ -85,8 +85,8 @@ pub(crate) fn speed(text: &str) -> Result<f64, String> {
 
 /// Tokenizer and chat template of the simulated model, as they are shipped in this binary.
 pub(crate) fn shipped_model() -> anyhow::Result<ModelFiles> {
-    let tokenizer = include_str!("../../assets/sim-8b/tokenizer.json");
-    let config = include_str!("../../assets/sim-8b/tokenizer_config.json");
+    let tokenizer = include_str!("../../weft/assets/sim-8b/tokenizer.json");
+    let config = include_str!("../../weft/assets/sim-8b/tokenizer_config.json");
     ModelFiles::from_parts(tokenizer, config).context("the shipped model is not usable")
 }
 
@@ -220,7 +220,7 @@ mod tests {
 
     /// An engine whose device holds all blocks, and which is therefore the infinite cache that the bound assumes.
     async fn engine(change: impl FnOnce(&mut Config)) -> EngineSim {
-        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../assets/sim-8b");
+        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../weft/assets/sim-8b");
         let mut config = Config::new("e1".parse().unwrap(), folder);
         config.addr = "127.0.0.1:0".parse().unwrap();
         config.device_tokens = Some(1 << 30);

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     async fn engine() -> EngineSim {
-        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../assets/sim-8b");
+        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../weft/assets/sim-8b");
         let mut config = Config::new("e1".parse().unwrap(), folder);
         config.addr = "127.0.0.1:0".parse().unwrap();
         EngineSim::bind(config, &Telemetry::for_tests()).await.unwrap()

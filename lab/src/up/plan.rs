@@ -36,8 +36,8 @@ const SOCKET_PATH_MAX: usize = 107;
 /// Validity of the certificates, in days. `weft up` issues new ones at every start.
 const CERT_DAYS: u32 = 30;
 
-const TOKENIZER: &[u8] = include_bytes!("../../../assets/sim-8b/tokenizer.json");
-const TOKENIZER_CONFIG: &[u8] = include_bytes!("../../../assets/sim-8b/tokenizer_config.json");
+const TOKENIZER: &[u8] = include_bytes!("../../../weft/assets/sim-8b/tokenizer.json");
+const TOKENIZER_CONFIG: &[u8] = include_bytes!("../../../weft/assets/sim-8b/tokenizer_config.json");
 
 /// Writes the files of the shipped model into a folder.
 pub(crate) fn write_model(folder: &Path) -> anyhow::Result<()> {
