@@ -1,7 +1,7 @@
 //! A real cluster for tests: runs `weft up` as a child process on its own loopback subnet. Tests can find, kill and
 //! restart its processes by name.
 //!
-//! Each file under `tests/` has one scenario. cargo runs one file after the other.
+//! Each file under `tests/cluster` has one scenario.
 
 mod contract;
 mod http;
@@ -11,6 +11,7 @@ mod replay;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,9 @@ pub use replay::Replay;
 /// Longest wait for anything, far longer than it takes: tests should not fail on a slow machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
+/// More than there are tests, so that two test programs with adjacent process ids have different subnets.
+const SUBNETS_PER_PROCESS: u32 = 101;
+
 /// A running `weft up`. Dropping it stops it as Ctrl-C would.
 #[derive(Debug)]
 pub struct Cluster {
@@ -38,7 +42,7 @@ pub struct Cluster {
     _turn: MutexGuard<'static, ()>,
 }
 
-/// Makes the tests of a file take turns: they are threads of one process, and two cores can only run one cluster at a
+/// Makes the tests take turns: they are threads of one process, and two cores can only run one cluster at a
 /// time.
 static TURN: Mutex<()> = Mutex::new(());
 
@@ -351,7 +355,12 @@ impl Drop for Cluster {
 /// once.
 #[must_use]
 pub fn subnet() -> String {
-    let id = std::process::id();
+    static TESTS: AtomicU32 = AtomicU32::new(0);
+    thread_local! {
+        /// Each test is a thread.
+        static TEST: u32 = TESTS.fetch_add(1, Ordering::Relaxed);
+    }
+    let id = std::process::id() * SUBNETS_PER_PROCESS + TEST.with(|test| *test);
     format!("127.{}.{}", 1 + (id >> 8) % 250, id % 256)
 }
 

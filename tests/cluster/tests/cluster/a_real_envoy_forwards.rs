@@ -28,7 +28,7 @@ fn start(cluster: &Cluster) -> [Running; 2] {
         let url = format!("http://{subnet}.{}:8000", 40 + engine);
         config += &format!("[[endpoints]]\nid = 'engine-{engine}'\nurl = '{url}'\nmodels = ['sim-8b']\n");
     }
-    let envoy = include_str!("../envoy/envoy.yaml").replace("SUBNET", subnet);
+    let envoy = include_str!("../../envoy/envoy.yaml").replace("SUBNET", subnet);
     let envoy = envoy.replace("LOG", folder.join("forwarded").to_str().unwrap());
     fs::write(folder.join("envoy.yaml"), envoy).unwrap();
     let picker = Running::role("router", folder, "picker", &config).unwrap();

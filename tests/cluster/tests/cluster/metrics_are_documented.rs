@@ -1,7 +1,7 @@
 //! Generates `docs/metrics.md` from what running processes export, so that it is never out of date. Dashboards and
 //! alerts of the chart are checked against that page.
 //!
-//! After a change: `WRITE_METRICS_DOCS=1 cargo test -p weft-cluster-tests --test metrics_are_documented`.
+//! After a change: `WRITE_METRICS_DOCS=1 cargo test -p weft-cluster-tests --test cluster metrics_are_documented`.
 #![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ const HEAD: &str = "# Metrics\n\n\
     Every process exports them on its admin port, at `/metrics`. Each series is there from the start, at zero, unless its labels\n\
     say otherwise. Times are in seconds, sizes in bytes; histograms come with `_bucket`, `_sum` and `_count`. No label holds a\n\
     prompt, a key or a request, and one holds a tenant only where `keys.counted_tenants`, or a quota, asks for it.\n\n\
-    This page is made from running processes; `tests/cluster/tests/metrics_are_documented.rs` says how.\n";
+    This page is made from running processes; `tests/cluster/tests/cluster/metrics_are_documented.rs` says how.\n";
 
 /// Labels that belong to the exposition format, and not to the metric.
 const OF_THE_FORMAT: &[&str] = &["le"];

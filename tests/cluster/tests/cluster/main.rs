@@ -1,0 +1,30 @@
+//! Tests with real processes, one scenario a file. They are one program, which is linked once.
+
+mod a_bench_leaves_nothing_behind;
+mod a_gpu_is_measured;
+mod a_hot_prefix_is_passed_on;
+mod a_node_is_killed;
+mod a_node_is_told_what_is_needed;
+mod a_prompt_is_computed_elsewhere;
+mod a_python_engine_attaches;
+mod a_real_envoy_forwards;
+mod a_removed_tenants_disk_is_locked;
+mod a_stolen_certificate_is_cut_off;
+mod a_tenant_keeps_to_its_quota;
+mod an_engine_is_killed;
+mod an_operator_pins_and_clears;
+mod blocks_reach_the_other_node;
+mod engines_are_found_by_name;
+mod every_node_is_drained;
+mod floods_are_bounded;
+mod members_are_down;
+mod members_come_and_go;
+mod metrics_are_documented;
+mod nodes_share_a_bucket;
+mod released_data_and_settings_work;
+mod tenants_are_isolated;
+mod tenants_share_what_is_public;
+mod the_group_is_lost;
+mod the_leader_is_killed;
+mod two_routers_share_engines;
+mod up_leaves_nothing_behind;
