@@ -3,11 +3,11 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use weft_router::testing::{counted, error_in, masked};
+use weft_router::testing::{counted, error_in, masked, without_usage};
 
-/// The router keeps at least this many bytes of an answer. For answers up to this length, splitting makes no
-/// difference.
-const KEPT: usize = 2 << 10;
+/// The router keeps this many bytes of a line between two pieces. For answers up to this length, splitting makes no
+/// difference to their counts.
+const KEPT: usize = 64;
 /// A salt whose occurrences can overlap.
 const SALT: &str = "saltsalts";
 
@@ -17,6 +17,7 @@ fuzz_target!(|answer: &[u8]| {
     if answer.len() <= KEPT {
         assert_eq!((bytes, some), (whole, whole));
     }
+    assert_eq!(without_usage(answer.chunks(1)), without_usage(std::iter::once(answer)));
     assert!(error_in(answer).is_none_or(|status| (100..1000).contains(&status)));
     let whole = masked(SALT, std::iter::once(answer));
     assert!(whole.len() == answer.len() && !whole.windows(SALT.len()).any(|bytes| bytes == SALT.as_bytes()));

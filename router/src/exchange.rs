@@ -22,7 +22,7 @@ use crate::metrics::Metrics;
 use crate::refusal::Refusal;
 use crate::sent_request::SentRequest;
 use crate::traces::Trace;
-use crate::usage::{Tail, Usage};
+use crate::usage::{Meter, Usage};
 
 /// A request, from its first byte to the last one of its answer. Dropping it releases everything that it holds, and
 /// counts how it ended.
@@ -39,6 +39,10 @@ pub(crate) struct Exchange {
     pub(crate) awaits_token: bool,
     /// Pieces of its answer since the first token.
     pieces: u32,
+    /// Output tokens that the fleet was last told of.
+    reported_tokens: u32,
+    /// The router has asked the engine for the usage of a stream, and the client has not.
+    pub(crate) hides_usage: bool,
     /// Counts it at the endpoint that it was sent to.
     pub(crate) booking: Option<Booking>,
     /// The endpoint whose answer is awaited, or both endpoints of a pair; empty once an answer begins.
@@ -95,6 +99,8 @@ impl Exchange {
             several: false,
             awaits_token: false,
             pieces: 0,
+            reported_tokens: 0,
+            hides_usage: false,
             booking: None,
             waits: [None, None],
             sent: None,
@@ -213,17 +219,16 @@ impl Exchange {
         others.map(|other| other.endpoint.clone()).collect()
     }
 
-    /// Counts the tokens of an answer that has ended or was cut off; `tail`: its last bytes.
-    pub(crate) fn wrote(&mut self, endpoint: &Endpoint, tail: &Tail) {
+    /// Counts the tokens of an answer that has ended or was cut off.
+    pub(crate) fn wrote(&mut self, endpoint: &Endpoint, meter: &Meter) {
         let Some(sent) = &self.sent else { return };
         let streamed = sent.ttft.map(|ttft| sent.at.elapsed().saturating_sub(ttft));
-        let counts = tail.counts();
-        let output_tokens = counts.output_tokens().or_else(|| streamed.map(|_| tail.streamed_tokens()));
+        let output_tokens = meter.output_tokens(self.outcome == Outcome::Answered);
         if let Some(tokens) = output_tokens {
             self.model.wrote(tokens, streamed.filter(|_| !self.several));
         }
-        let usage = counts.usage();
-        let prompt_tokens = usage.map(|usage| usage.prompt_tokens).or(streamed.map(|_| sent.prompt.tokens));
+        let usage = meter.usage();
+        let prompt_tokens = usage.map(|usage| usage.prompt_tokens).or(meter.is_stream().then_some(sent.prompt.tokens));
         // Requests without a prefill count no tokens here, whatever the engine reports to the client.
         let prompt_tokens = prompt_tokens.filter(|_| sent.prompt.tokens > 0);
         let prompt_tokens = prompt_tokens.unwrap_or(0);
@@ -238,23 +243,28 @@ impl Exchange {
                 self.used(endpoint, usage);
             }
             self.compare_tokens(endpoint);
-            self.expect_next(tail.tool());
+            self.expect_next(meter.tool());
         }
         if let Some(sent) = &self.sent {
             sent.wrote(output_tokens);
         }
     }
 
-    /// Another piece of the answer has passed; most hold one token. Now and then, tells the fleet how many tokens a stream
-    /// has by now.
-    pub(crate) fn goes_on(&mut self, tail: &Tail) {
-        self.pieces = self.pieces.wrapping_add(1);
-        if self.pieces != Fleet::COUNTED_FIRST && !self.pieces.is_multiple_of(Fleet::COUNTED_EVERY) {
+    /// Another piece of the answer has passed. Now and then, tells the fleet how many tokens a stream has by now.
+    pub(crate) fn goes_on(&mut self, meter: &Meter) {
+        /// The first pieces may have come at once, and show no pace.
+        const PIECES_MIN: u32 = 3;
+        self.pieces = self.pieces.saturating_add(1);
+        let tokens = meter.output_tokens(false).unwrap_or(0);
+        let is_first = self.reported_tokens == 0 && tokens >= Fleet::COUNTED_FIRST;
+        let is_next = tokens / Fleet::COUNTED_EVERY > self.reported_tokens / Fleet::COUNTED_EVERY;
+        if self.pieces < PIECES_MIN || !(is_first || is_next) {
             return;
         }
+        self.reported_tokens = tokens;
         let is_streamed = self.sent.as_ref().is_some_and(|sent| sent.ttft.is_some());
         if let Some(booking) = self.booking.as_ref().filter(|_| is_streamed && !self.several) {
-            booking.fleet.lock().generated(Instant::now(), booking.ticket, tail.streamed_tokens());
+            booking.fleet.lock().generated(Instant::now(), booking.ticket, tokens);
         }
     }
 
@@ -472,9 +482,9 @@ mod tests {
             sent.ttft = Some(ttft);
             exchange.sent = Some(Box::new(sent));
             exchange.outcome = Outcome::Answered;
-            let mut tail = Tail::default();
-            tail.push(said.as_bytes());
-            exchange.wrote(&endpoint, &tail);
+            let mut meter = Meter::default();
+            meter.push(said.as_bytes());
+            exchange.wrote(&endpoint, &meter);
             prompts.history.was_misread(0, &fingerprints)
         };
         // The second one is still to come, however slow this test is.

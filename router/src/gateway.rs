@@ -226,6 +226,9 @@ impl Gateway {
         }
         let content_type = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
         let events = content_type.starts_with(b"text/event-stream").then_some(api);
+        if exchange.hides_usage && events.is_some() {
+            head.headers.remove(CONTENT_LENGTH);
+        }
         exchange.awaits_token = streamed && events.is_some() && status.is_success();
         if exchange.awaits_token && !is_announced {
             exchange.first_token();

@@ -11,9 +11,9 @@
 //! ```
 //!
 //! # Invariants
-//! - an answer is passed on byte for byte. So is a request's body, except for four members: the router's own
-//!   `cache_salt`, the engine's name for its model in place of an alias, a name for the response, and where another
-//!   engine has the blocks of the prompt;
+//! - an answer is passed on byte for byte. So is a request's body, except for these members: the router's own
+//!   `cache_salt`, the engine's name for its model in place of an alias, a name for the response, where another
+//!   engine has the blocks of the prompt, and a request for the usage of a stream, which the client then does not get;
 //! - a caller's API key decides what it may see and which cached blocks it may hit. Neither the key nor a `cache_salt`
 //!   that the caller sends is passed on; such a salt can only keep requests of one tenant apart;
 //! - when a client disconnects, its engine stops working on the request;

@@ -18,12 +18,12 @@ use weft_service::run::chain;
 use crate::cache_creation::CacheCreation;
 use crate::exchange::Exchange;
 use crate::refusal::Api;
-use crate::usage::Tail;
+use crate::usage::{Meter, UsageFilter};
 
 /// How often the engine's probes are checked while more of an answer is awaited.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// The body of an engine's answer, passed on byte for byte.
+/// The body of an engine's answer, passed on byte for byte, except for its usage.
 #[derive(Debug)]
 pub(crate) struct Relay {
     /// The first frame, which arrived before the client got the head of the answer.
@@ -39,8 +39,9 @@ pub(crate) struct Relay {
     ends_as: Outcome,
     endpoint: Arc<Endpoint>,
     exchange: Exchange,
-    /// The last bytes of the answer, in which the engine reports its token counts.
-    tail: Tail,
+    meter: Meter,
+    /// Takes out a usage that only the router has asked for.
+    filter: Option<UsageFilter>,
     stall: Duration,
     /// What to add to the engine's `usage`. Boxed, since few requests ask for it.
     creation: Option<Box<CacheCreation>>,
@@ -79,9 +80,11 @@ impl Relay {
         stall: Duration,
     ) -> Self {
         let heard = tokio::time::Instant::now();
-        let mut tail = Tail::default();
+        let is_stream = events.is_some() && ends_as == Outcome::Answered;
+        let filter = (is_stream && exchange.hides_usage).then(UsageFilter::default);
+        let mut meter = Meter::new(is_stream);
         if let Some(bytes) = first.as_ref().and_then(Frame::data_ref) {
-            tail.push(bytes);
+            meter.push(bytes);
         }
         Self {
             first,
@@ -92,7 +95,8 @@ impl Relay {
             ends_as,
             endpoint,
             exchange,
-            tail,
+            meter,
+            filter,
             stall,
             creation: None,
             deadline: None,
@@ -107,7 +111,11 @@ impl Relay {
     }
 
     /// The frame as the client gets it.
-    fn for_client(&self, frame: Frame<Bytes>) -> Frame<Bytes> {
+    fn for_client(&mut self, frame: Frame<Bytes>) -> Frame<Bytes> {
+        let is_last = self.is_end_stream();
+        if let Some(filter) = &mut self.filter {
+            return frame.map_data(|data| filter.pass(data, is_last));
+        }
         let added = self.creation.as_ref().zip(frame.data_ref()).and_then(|(creation, data)| creation.added_to(data));
         added.map_or(frame, Frame::data)
     }
@@ -124,9 +132,9 @@ impl Relay {
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Some(Ok(frame))) => {
                 if let Some(bytes) = frame.data_ref() {
-                    self.tail.push(bytes);
+                    self.meter.push(bytes);
                     if !self.exchange.awaits_token {
-                        self.exchange.goes_on(&self.tail);
+                        self.exchange.goes_on(&self.meter);
                     } else if !Announcement::default().goes_on(bytes) {
                         self.exchange.first_token();
                     }
@@ -137,7 +145,8 @@ impl Relay {
             Poll::Ready(None) => {
                 self.ended = true;
                 self.exchange.outcome = self.ends_as;
-                None
+                // With a last frame, the filter gives up what it holds.
+                self.filter.as_ref().is_some_and(UsageFilter::holds).then(|| Ok(Frame::data(Bytes::new())))
             }
         })
     }
@@ -178,7 +187,7 @@ impl Relay {
         if self.exchange.outcome == Outcome::Cancelled && self.is_end_stream() {
             self.exchange.outcome = self.ends_as;
         }
-        self.exchange.wrote(&self.endpoint, &self.tail);
+        self.exchange.wrote(&self.endpoint, &self.meter);
         self.exchange.leave();
     }
 
@@ -217,7 +226,7 @@ impl Body for Relay {
     }
 
     fn size_hint(&self) -> SizeHint {
-        if self.creation.is_some() {
+        if self.creation.is_some() || self.filter.is_some() {
             return SizeHint::default();
         }
         let first = self.first.as_ref().and_then(Frame::data_ref).map_or(0, |data| data.len() as u64);

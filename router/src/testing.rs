@@ -11,7 +11,7 @@ use weft_prompts::scan::Scan;
 
 use crate::config::Config;
 use crate::gateway::Gateway;
-use crate::usage::Tail;
+use crate::usage::{Meter, UsageFilter};
 use crate::{ext_proc, router};
 
 /// The body with this `cache_salt` in place of any other; `None`: it is refused.
@@ -26,11 +26,23 @@ pub fn salted(body: &[u8], salt: &str) -> Option<Bytes> {
 /// compute.
 #[must_use]
 pub fn counted<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Option<(u32, Option<u32>)> {
-    let mut tail = Tail::default();
+    let mut meter = Meter::new(true);
     for piece in pieces {
-        tail.push(piece);
+        meter.push(piece);
     }
-    tail.counts().usage().map(|usage| (usage.prompt_tokens, usage.cached_tokens))
+    meter.usage().map(|usage| (usage.prompt_tokens, usage.cached_tokens))
+}
+
+/// What a client that did not ask for the usage gets of a stream that comes in these pieces.
+#[must_use]
+pub fn without_usage<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut filter = UsageFilter::default();
+    let mut passed = Vec::new();
+    for piece in pieces {
+        passed.extend_from_slice(&filter.pass(Bytes::copy_from_slice(piece), false));
+    }
+    passed.extend_from_slice(&filter.pass(Bytes::new(), true));
+    passed
 }
 
 /// Status of the error that a stream begins with; `None`: it begins with none.

@@ -1,271 +1,229 @@
-//! Token counts that an engine reports in its answer.
+//! Tokens that a request took, read from its response while that passes.
 //!
-//! Answers are passed on unparsed. Their last kilobytes are kept, and searched for the counts once the answer is over.
-//! If a client asks for token ids or log-probabilities, engines put them after the counts, at any length: what leaves
-//! the kept bytes in the middle of a line is searched, too. A stream has one event on a line, and a whole answer is one
-//! line. The counts of earlier events are forgotten, since those of a stream that was cut off are not final.
+//! Responses are not parsed: each piece is searched for the names of members. A name in plain quotes cannot be a text
+//! of the model, since inside a JSON string its quotes would be escaped.
 //!
-//! A name in plain quotes cannot be a text of the model: inside a JSON string, its quotes would be escaped.
+//! The engine's own [`Counts`] are final, wherever in the response they stand. A stream has them only at its end, if at
+//! all: until then, an [`OutputEstimate`] stands for them. Streams whose clients do not ask for them have them because the
+//! router does ([`request`]), and takes them out again ([`UsageFilter`]).
 
-use std::sync::LazyLock;
+mod counts;
+mod estimate;
+mod filter;
+pub(crate) mod request;
 
-use memchr::memmem::{self, Finder};
-use memchr::{memchr_iter, memrchr};
+use memchr::memchr_iter;
 
+use self::counts::Counts;
+pub(crate) use self::counts::Usage;
+use self::estimate::OutputEstimate;
+pub(crate) use self::filter::UsageFilter;
 use crate::called_tool::called_tool;
 
-/// Tokens of a prompt, by the engine's own count.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Usage {
-    pub(crate) prompt_tokens: u32,
-    /// Those that it did not compute; `None`: it does not report them.
-    pub(crate) cached_tokens: Option<u32>,
-}
-
-/// What is kept of an answer.
+/// Reads a response piece by piece.
 #[derive(Debug, Default)]
-pub(crate) struct Tail {
-    /// Its last bytes.
-    bytes: Vec<u8>,
-    /// Counts before them, on the line that they begin in.
-    before: Counts,
-    /// Bytes of the whole answer so far.
-    passed: usize,
-    /// Name of the tool that it calls, or of the last one.
+pub(crate) struct Meter {
+    counts: Counts,
+    /// `None`: the response is no stream of events.
+    estimate: Option<OutputEstimate>,
+    /// The last bytes, if they are in the middle of a line: a count may begin in them.
+    unfinished: Vec<u8>,
+    /// Name of the tool that the response calls, or of the last one.
     tool: Option<Box<[u8]>>,
 }
 
-/// The counts under each of [`NAMES`], by the last one that was read.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counts([Option<u32>; NAMES.len()]);
-
-/// Names of counts in different APIs.
-const NAMES: [&str; 7] = [
-    "\"prompt_tokens\"",
-    "\"input_tokens\"",
-    "\"completion_tokens\"",
-    "\"output_tokens\"",
-    "\"cached_tokens\"",
-    "\"cache_read_input_tokens\"",
-    "\"cache_creation_input_tokens\"",
-];
-
-/// How all of these names end.
-static NAME_END: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("_tokens\""));
-
-impl Tail {
-    /// Enough for a usage object and what engines put after it, if that is short.
-    const BYTES: usize = 2 << 10;
-    /// Longer than any name with its number.
+impl Meter {
+    /// Longer than any name of a count, with its number.
     const COUNT_BYTES: usize = 64;
 
-    pub(crate) fn push(&mut self, bytes: &[u8]) {
-        self.passed += bytes.len();
-        if let Some(name) = called_tool(bytes) {
+    /// `is_stream`: the response is a stream of events.
+    pub(crate) fn new(is_stream: bool) -> Self {
+        Self { estimate: is_stream.then(OutputEstimate::default), ..Self::default() }
+    }
+
+    pub(crate) fn push(&mut self, piece: &[u8]) {
+        if let Some(name) = called_tool(piece) {
             self.tool = Some(name.into());
         }
-        let fits = self.bytes.len() + bytes.len() <= 2 * Self::BYTES;
-        let kept = if fits { bytes } else { self.make_room(bytes) };
-        self.bytes.extend_from_slice(kept);
-    }
-
-    /// Makes room for the last of the `next` bytes, and returns them. The counts in what goes are read first. Those that
-    /// are partly in what stays are read again with that.
-    fn make_room<'b>(&mut self, next: &'b [u8]) -> &'b [u8] {
-        let skipped = next.len().saturating_sub(Self::BYTES);
-        if skipped == 0 {
-            let gone = self.bytes.len() - Self::BYTES;
-            self.before.read_line(&self.bytes[..gone + Self::COUNT_BYTES]);
-            self.bytes.drain(..gone);
-            return next;
+        self.read_unfinished(piece);
+        if let Some(estimate) = &mut self.estimate {
+            estimate.resume(piece);
         }
-        self.bytes.extend_from_slice(&next[..Self::COUNT_BYTES]);
-        self.before.read_line(&self.bytes);
-        self.before.read_line(&next[..skipped + Self::COUNT_BYTES]);
-        self.bytes.clear();
-        &next[skipped..]
+        for colon in memchr_iter(b':', piece) {
+            let before = &piece[..colon];
+            let value = piece[colon + 1..].trim_ascii_start();
+            self.counts.read(before, value);
+            if let Some(estimate) = &mut self.estimate {
+                estimate.read(before, value);
+            }
+        }
     }
 
-    /// Estimated number of tokens in a stream whose engine does not report it: the number of events, if all are as long
-    /// as the last ones. Two events are not counted: a chat's first one names the role, and the very last one marks the
-    /// end.
-    pub(crate) fn streamed_tokens(&self) -> u32 {
-        let last = self.last_events().saturating_sub(1);
-        let events = last * self.passed / self.bytes.len().max(1);
-        u32::try_from(events.saturating_sub(1)).unwrap_or(u32::MAX)
+    /// Reads a count that begins before this piece and ends in it.
+    fn read_unfinished(&mut self, piece: &[u8]) {
+        let last = |bytes: &[u8]| bytes.len().saturating_sub(Self::COUNT_BYTES);
+        let seam = &mut self.unfinished;
+        if !seam.is_empty() {
+            seam.extend_from_slice(&piece[..piece.len().min(Self::COUNT_BYTES)]);
+            for colon in memchr_iter(b':', seam) {
+                self.counts.read(&seam[..colon], seam[colon + 1..].trim_ascii_start());
+            }
+        }
+        if piece.ends_with(b"\n") {
+            seam.clear();
+        } else if seam.is_empty() || piece.len() > Self::COUNT_BYTES {
+            seam.clear();
+            seam.extend_from_slice(&piece[last(piece)..]);
+        } else {
+            seam.drain(..last(seam));
+        }
     }
 
-    /// Number of events in the kept bytes, if all have as many lines as the last one: lines are counted far faster than
-    /// the empty ones among them.
-    fn last_events(&self) -> usize {
-        let Some(end) = memmem::rfind(&self.bytes, b"\n\n") else { return 0 };
-        let start = memmem::rfind(&self.bytes[..end], b"\n\n").map_or(0, |former| former + 2);
-        lines(&self.bytes[..end + 2]) / lines(&self.bytes[start..end + 2])
+    /// Tokens of the prompt, by the engine's own count.
+    pub(crate) fn usage(&self) -> Option<Usage> {
+        self.counts.usage()
     }
 
-    /// Name of the tool that the answer calls; `None`: it calls none.
+    /// Whether the response is a stream of events.
+    pub(crate) fn is_stream(&self) -> bool {
+        self.estimate.is_some()
+    }
+
+    /// Output tokens so far; `None`: the response does not show them. `is_complete`: it has passed to its end, so that
+    /// the engine's last count is final. Anthropic's streams begin with a count of 0, which is not.
+    pub(crate) fn output_tokens(&self, is_complete: bool) -> Option<u32> {
+        match self.counts.output_tokens() {
+            Some(tokens) if is_complete && tokens > 0 => Some(tokens),
+            counted => counted.max(self.estimate.as_ref().map(OutputEstimate::tokens)),
+        }
+    }
+
+    /// Name of the tool that the response calls; `None`: it calls none.
     pub(crate) fn tool(&self) -> Option<&[u8]> {
         self.tool.as_deref()
     }
-
-    /// The engine's own counts.
-    pub(crate) fn counts(&self) -> Counts {
-        let mut counts = self.before;
-        counts.read(&self.bytes);
-        counts
-    }
-}
-
-fn lines(bytes: &[u8]) -> usize {
-    memchr_iter(b'\n', bytes).count()
-}
-
-impl Counts {
-    /// Those of the prompt, in the words of OpenAI's APIs or of Anthropic's.
-    pub(crate) fn usage(&self) -> Option<Usage> {
-        let Self([prompt, input, _, _, cached, read, created]) = *self;
-        let prompt_tokens = prompt.or(input)?;
-        if cached.is_some() {
-            return Some(Usage { prompt_tokens, cached_tokens: cached });
-        }
-        // Anthropic's `input_tokens` are only those that were neither read from the cache nor written to it.
-        let others = read.map_or(0, |read| read.saturating_add(created.unwrap_or(0)));
-        Some(Usage { prompt_tokens: prompt_tokens.saturating_add(others), cached_tokens: read })
-    }
-
-    /// Tokens of the answer.
-    pub(crate) fn output_tokens(&self) -> Option<u32> {
-        let Self([_, _, completion, output, ..]) = *self;
-        completion.or(output)
-    }
-
-    /// Reads the counts on the last line of these bytes, which go on in the line that was read before.
-    fn read_line(&mut self, bytes: &[u8]) {
-        match memrchr(b'\n', bytes) {
-            Some(end) => {
-                *self = Self::default();
-                self.read(&bytes[end + 1..]);
-            }
-            None => self.read(bytes),
-        }
-    }
-
-    fn read(&mut self, bytes: &[u8]) {
-        for at in NAME_END.find_iter(bytes) {
-            let (name, value) = bytes.split_at(at + NAME_END.needle().len());
-            if let Some(which) = NAMES.iter().position(|known| name.ends_with(known.as_bytes())) {
-                self.0[which] = number(value);
-            }
-        }
-    }
-}
-
-/// The number after a name, if there is one.
-fn number(value: &[u8]) -> Option<u32> {
-    let value = value.trim_ascii_start().strip_prefix(b":")?.trim_ascii_start();
-    let digits = value.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    std::str::from_utf8(&value[..digits]).ok()?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn usage(chunks: &[&str]) -> Option<Usage> {
-        let mut tail = Tail::default();
-        for chunk in chunks {
-            tail.push(chunk.as_bytes());
+    fn read(response: &str, piece_bytes: usize) -> Meter {
+        let mut meter = Meter::new(response.starts_with("data:") || response.starts_with("event:"));
+        for piece in response.as_bytes().chunks(piece_bytes) {
+            meter.push(piece);
+            assert!(meter.unfinished.len() <= Meter::COUNT_BYTES);
         }
-        tail.counts().usage()
+        meter
+    }
+
+    /// Prompt, cached and output tokens of a complete response, which must not depend on its pieces.
+    fn counted(response: &str) -> Option<(u32, Option<u32>, Option<u32>)> {
+        let of = |piece_bytes| {
+            let meter = read(response, piece_bytes);
+            meter.usage().map(|usage| (usage.prompt_tokens, usage.cached_tokens, meter.output_tokens(true)))
+        };
+        for piece_bytes in [1, 7, 64, 65, 1000] {
+            assert_eq!(of(piece_bytes), of(usize::MAX), "in pieces of {piece_bytes}");
+        }
+        of(usize::MAX)
     }
 
     #[test]
-    fn counts_are_found_at_the_end_whatever_came_before() {
-        let openai = r#""usage": {"prompt_tokens": 300, "prompt_tokens_details": {"cached_tokens" : 256}}}"#;
-        let text = r#"{"text": "\"prompt_tokens\": 1, \"cached_tokens\": 2", "#;
-        let expected = Some(Usage { prompt_tokens: 300, cached_tokens: Some(256) });
-        assert_eq!(usage(&[text, openai]), expected);
-        assert_eq!(usage(&[&"x".repeat(100_000), &openai[..20], &openai[20..], "\n\ndata: [DONE]\n\n"]), expected);
-        let many: Vec<_> = std::iter::repeat_n("data: {}\n\n", 10_000).chain([openai]).collect();
-        assert_eq!(usage(&many), expected);
-        assert_eq!(
-            usage(&[r#"{"usage":{"input_tokens":9,"cache_read_input_tokens":null}}"#]),
-            Some(Usage { prompt_tokens: 9, cached_tokens: None })
-        );
-        let anthropic = r#"{"input_tokens":28,"cache_creation_input_tokens":16,"cache_read_input_tokens":256}"#;
-        assert_eq!(usage(&[anthropic]), expected, "Anthropic's API counts cached tokens separately");
-        assert_eq!(usage(&[text]), None);
-        assert_eq!(usage(&[r#"{"prompt_tokens": 99999999999}"#]), None);
+    fn the_counts_of_each_api_are_read() {
+        for response in [
+            r#"{"usage": {"prompt_tokens": 300, "completion_tokens": 7, "prompt_tokens_details": {"cached_tokens" : 256}}}"#,
+            r#"{"usage":{"input_tokens":300,"input_tokens_details":{"cached_tokens":256},"output_tokens":7}}"#,
+            r#"{"usage":{"input_tokens":28,"cache_creation_input_tokens":16,"cache_read_input_tokens":256,"output_tokens":7}}"#,
+            r#"{"usage":{"tokens":{"input_tokens":300.0,"output_tokens":7.0},"cached_tokens":256.0}}"#,
+            r#"{"text":"","meta_info":{"prompt_tokens":300,"completion_tokens":7,"cached_tokens":256}}"#,
+            r#"{"timings":{"cache_n":256,"prompt_n":44,"prompt_ms":0.3,"predicted_n":7}}"#,
+        ] {
+            assert_eq!(counted(response), Some((300, Some(256), Some(7))), "{response}");
+        }
+        assert_eq!(counted(r#"{"prompt_eval_count":300,"eval_count":7}"#), Some((300, None, Some(7))));
+        assert_eq!(counted(r#"{"usage":{"input_tokens":9,"cache_read_input_tokens":null}}"#), Some((9, None, None)));
+        assert_eq!(counted(r#"{"text": "\"prompt_tokens\": 1, \"cached_tokens\": 2"}"#), None);
+        assert_eq!(counted(r#"{"prompt_tokens": 99999999999}"#), None);
     }
 
     /// vLLM puts `prompt_logprobs` and `prompt_token_ids` after `usage`; in `/inference/v1/generate`, all `choices`.
     #[test]
     fn counts_are_found_before_ids_of_any_length() {
-        let said = r#""usage":{"prompt_tokens":1000,"total_tokens":1050,"completion_tokens":50}"#;
-        let expected = (Some(Usage { prompt_tokens: 1000, cached_tokens: None }), Some(50));
-        let counted = |answer: &str, piece_bytes: usize| {
-            let mut tail = Tail::default();
-            for piece in answer.as_bytes().chunks(piece_bytes) {
-                tail.push(piece);
-            }
-            (tail.counts().usage(), tail.counts().output_tokens())
-        };
-        for ids in [1, 300, 500, 1000, 100_000] {
-            let ids = vec!["51234"; ids].join(",");
-            for text in ["", "word ", &"word ".repeat(1000)] {
-                let whole = format!(r#"{{"choices":[{{"text":"{text}"}}],{said},"prompt_token_ids":[{ids}]}}"#);
-                let event = format!("data: {{\"choices\":[{{\"token_ids\":[{ids}]}}]}}\n\n");
-                let last = format!("data: {{{said},\"choices\":[{{\"token_ids\":[{ids}]}}]}}\n\ndata: [DONE]\n\n");
-                for piece_bytes in [7, 1000, 2048, 2049, 4096, 65_536, usize::MAX] {
-                    assert_eq!(counted(&whole, piece_bytes), expected, "{} in {piece_bytes}", whole.len());
-                    let stream = format!("{event}{last}");
-                    assert_eq!(counted(&stream, piece_bytes), expected, "{} in {piece_bytes}", stream.len());
+        let usage = r#""usage":{"prompt_tokens":1000,"total_tokens":1050,"completion_tokens":50}"#;
+        let ids = vec!["51234"; 5000].join(",");
+        assert_eq!(counted(&format!(r#"{{{usage},"prompt_token_ids":[{ids}]}}"#)), Some((1000, None, Some(50))));
+    }
+
+    /// A tool's arguments are not escaped in Anthropic's API, and `/v1/responses` repeats the request's tools.
+    #[test]
+    fn counts_that_a_client_has_put_before_the_usage_do_not_count() {
+        let theirs = r#"{"input":{"prompt_tokens":1,"completion_tokens":1,"cached_tokens":1,"cache_n":1},"#;
+        let response = format!(r#"{theirs}"usage":{{"input_tokens":300,"output_tokens":7}}}}"#);
+        assert_eq!(counted(&response), Some((300, None, Some(7))));
+    }
+
+    #[test]
+    fn the_prompt_of_anthropics_streams_is_counted_at_the_start_or_at_the_end() {
+        let event = |kind: &str, usage: &str| format!("event: {kind}\ndata: {{\"usage\":{{{usage}}}}}\n\n");
+        let text = "event: content_block_delta\ndata: {\"delta\":{\"text\":\" a b\"}}\n\n".repeat(200);
+        let prompt = r#""input_tokens":44,"cache_read_input_tokens":256,"#;
+        let sglang = event("message_start", &format!("{prompt}\"output_tokens\":0")) + &text;
+        let end = event("message_delta", r#""input_tokens":null,"output_tokens":411"#);
+        assert_eq!(counted(&format!("{sglang}{end}")), Some((300, Some(256), Some(411))));
+        let start = event("message_start", r#""input_tokens":300,"output_tokens":0"#);
+        let vllm = start + &text + &event("message_delta", &format!("{prompt}\"output_tokens\":411"));
+        assert_eq!(counted(&vllm), Some((300, Some(256), Some(411))));
+        let cut_off = read(&sglang, usize::MAX);
+        assert_eq!((cut_off.usage().unwrap().prompt_tokens, cut_off.output_tokens(false)), (300, Some(400)));
+    }
+
+    #[test]
+    fn a_stream_without_counts_is_estimated_by_its_text_however_many_tokens_an_event_has() {
+        let events = [
+            r#"data: {"choices":[{"delta":{"content":"TEXT"},"logprobs":{"content":[{"token":" a"}]}}]}"#,
+            r#"data: {"choices": [{"delta": {"reasoning_content": "TEXT", "content": null}}]}"#,
+            r#"data: {"choices":[{"delta":{"tool_calls":[{"function":{"arguments":"TEXT"}}]}}]}"#,
+            r#"data: {"choices":[{"text":"TEXT","token_ids":[IDS]}]}"#,
+            r#"data: {"choices":[{"token_ids":[IDS]}]}"#,
+            "event: content_block_delta\ndata: {\"delta\":{\"thinking\":\"TEXT\"}}",
+            "event: response.output_text.delta\ndata: {\"delta\":\"TEXT\"}",
+        ];
+        for event in events {
+            for each in [1, 2, 20, 600] {
+                let event = event.replace("TEXT", &" word".repeat(each)).replace("IDS", &vec!["7"; each].join(","));
+                let stream = format!("{event}\n\n").repeat(600 / each);
+                for piece_bytes in [1000, usize::MAX] {
+                    let tokens = read(&stream, piece_bytes).output_tokens(false).unwrap();
+                    assert!((585..=600).contains(&tokens), "{tokens} in pieces of {piece_bytes} of {event}");
                 }
             }
         }
     }
 
-    /// Anthropic's streams begin with a count of 0.
     #[test]
-    fn counts_of_earlier_events_are_forgotten() {
-        let first = r#"data: {"type":"message_start","message":{"usage":{"input_tokens":9,"output_tokens":0}}}"#;
-        let token = "data: {\"type\":\"content_block_delta\"}\n\n";
-        for piece_bytes in [7, 1000, 5000, usize::MAX] {
-            let mut tail = Tail::default();
-            let stream = format!("{first}\n\n{}", token.repeat(1000));
-            for piece in stream.as_bytes().chunks(piece_bytes) {
-                tail.push(piece);
-            }
-            assert_eq!((tail.counts().usage(), tail.counts().output_tokens()), (None, None));
-        }
-    }
-
-    #[test]
-    fn the_tail_is_bounded() {
-        let mut tail = Tail::default();
-        for length in [1, 100, 5_000, 2_047, 2_049, 1, 4_096, 3] {
-            tail.push(&vec![b'x'; length]);
-            assert!(tail.bytes.len() <= 2 * Tail::BYTES);
-        }
-        assert!(tail.bytes.capacity() <= 4 * Tail::BYTES);
-    }
-
-    #[test]
-    fn output_tokens_are_counted_by_the_engine_or_estimated_from_events() {
-        let tail = |chunks: &[&str]| {
-            let mut tail = Tail::default();
-            for chunk in chunks {
-                tail.push(chunk.as_bytes());
-            }
-            (tail.counts().output_tokens(), tail.streamed_tokens())
+    fn text_that_a_stream_repeats_counts_once() {
+        let text = " word".repeat(50);
+        let responses = format!(
+            "event: response.output_text.delta\ndata: {{\"delta\":\"{text}\"}}\n\n\
+             event: response.output_text.done\ndata: {{\"text\":\"{text}\"}}\n\n"
+        );
+        assert_eq!(read(&responses, usize::MAX).output_tokens(false), Some(50));
+        let event = |tokens: usize| {
+            format!(
+                "data: {{\"text\":\"{}\",\"meta_info\":{{\"completion_tokens\":{tokens}}}}}\n\n",
+                &text[..5 * tokens]
+            )
         };
-        let token = "data: {\"choices\":[]}\n\n";
-        assert_eq!(tail(&[token, &token.repeat(2), token, "data: [DONE]\n\n"]), (None, 3));
-        let (_, many) = tail(&[&*token.repeat(3); 1000]);
-        assert!((2_900..3_100).contains(&many), "{many} of 3,000, of which a proxy put three into a frame");
-        let anthropic = r#"{"usage":{"input_tokens":9,"output_tokens":7,"output_tokens_details":{}}}"#;
-        for said in [r#"{"usage":{"completion_tokens":7,"completion_tokens_details":null}}"#, anthropic] {
-            assert_eq!(tail(&[said]), (Some(7), 0));
-        }
+        let generate: String = (1..=50).map(event).collect();
+        assert_eq!(read(&generate, usize::MAX).output_tokens(false), Some(50));
+    }
+
+    /// Engines send an empty text for a token that is only part of a character, or that a parser holds back.
+    #[test]
+    fn an_event_is_a_token_at_least() {
+        let stream = "data: {\"choices\":[]}\n\n".repeat(4) + "data: [DONE]\n\n";
+        assert_eq!(read(&stream, usize::MAX).output_tokens(true), Some(3));
+        assert_eq!(read(r#"{"text":"no stream"}"#, usize::MAX).output_tokens(true), None);
     }
 }

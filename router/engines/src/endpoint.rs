@@ -5,6 +5,7 @@ mod health;
 mod kept;
 mod limits;
 mod prefill_role;
+mod program;
 mod reply;
 mod silence;
 
@@ -31,6 +32,7 @@ pub use self::health::{Change, Probe, State};
 pub use self::kept::KeptShare;
 pub use self::limits::Limits;
 pub use self::prefill_role::PrefillRole;
+pub use self::program::{Program, SglangInfo};
 pub use self::reply::Reply;
 use crate::tls::{Stream, Trust};
 use crate::upstream::{EngineKey, Idle};
@@ -87,8 +89,8 @@ pub struct Endpoint {
     kept: KeptShare,
     /// The endpoint's number in the history.
     number: AtomicU16,
-    /// What [`Endpoint::is_vllm`] returns.
-    program: Mutex<Option<bool>>,
+    /// What [`Endpoint::program`] returns.
+    program: Mutex<Option<Program>>,
     /// What it has room for.
     pub limits: Limits,
     /// Notified at each probe that the endpoint leaves unanswered while it hangs.
@@ -283,14 +285,17 @@ impl Endpoint {
         self.number.load(Ordering::Relaxed)
     }
 
-    /// Whether the engine is vLLM; `None`: it has not reported which program it is since it was last out.
-    pub fn is_vllm(&self) -> Option<bool> {
+    /// Which program the engine is; `None`: it has not reported that since it was last out.
+    pub fn program(&self) -> Option<Program> {
         *self.program.lock()
     }
 
-    /// Records which program the engine is, such as `vllm` or `sglang`.
-    pub(crate) fn set_program(&self, program: &str) {
-        *self.program.lock() = Some(program == "vllm");
+    /// Records which program the engine is. What an SGLang said before stays valid if it is too busy to repeat it.
+    pub(crate) fn set_program(&self, program: Program) {
+        let mut known = self.program.lock();
+        if !matches!((*known, program), (Some(Program::Sglang(_)), Program::Sglang(None))) {
+            *known = Some(program);
+        }
     }
 
     /// Number of the data-parallel rank, if there are several behind the URL.

@@ -32,7 +32,7 @@ use weft_types::{EndpointId, EndpointSpec, Incarnation, Roster};
 use self::ask::{Answered, ask, ask_limits};
 pub use self::engine::Engine;
 use crate::discovery::{FoundEngine, Sources};
-use crate::endpoint::{Endpoint, place, trimmed};
+use crate::endpoint::{Endpoint, Program, place, trimmed};
 use crate::kv_events::Published;
 use crate::models::{Aliases, Models, Tokenizers};
 use crate::tls::Trust;
@@ -334,8 +334,10 @@ impl Engines {
         };
         match answer {
             Ok((listed, program)) => {
-                (engine.due, engine.last_error) = (Some(Instant::now() + Self::ASK_EVERY), None);
-                endpoint.set_program(&program);
+                endpoint.set_program(program);
+                let is_complete = endpoint.program() != Some(Program::Sglang(None));
+                engine.due = Some(Instant::now() + if is_complete { Self::ASK_EVERY } else { Self::ASK_AGAIN });
+                engine.last_error = None;
                 if engine.lists_models && engine.listed != listed {
                     let models = listed.iter().map(|model| model.id.as_str()).collect::<Vec<_>>().join(", ");
                     info!(endpoint = %endpoint.id, models, "an engine lists its models");
@@ -550,7 +552,7 @@ mod tests {
         assert!(models.names().eq(["m"]) && models.endpoints().len() == 1);
         let engine = Arc::clone(models.endpoints().values().next().unwrap());
         let cards = ModelCard::names(&["m".to_owned(), "adapter".to_owned()]);
-        assert!(fixture.engines.take_answer((engine, None, Ok((cards, "vllm".to_owned())))));
+        assert!(fixture.engines.take_answer((engine, None, Ok((cards, Program::Vllm)))));
         assert!(fixture.engines.models().names().eq(["adapter", "m"]));
     }
 

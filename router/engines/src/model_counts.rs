@@ -61,8 +61,7 @@ metrics! {
         /// Prompt tokens expected to be cached, by source. device: the engine's memory; local: its own node; peer:
         /// another node.
         matched_tokens: IntCounterVec("weft_router_matched_tokens_total"; "source", "model"),
-        /// Tokens of answers, as counted by the engine. If a stream does not report them, its events are counted: about
-        /// one per token.
+        /// Tokens of answers, as counted by the engine. If a stream does not report them, they are estimated from its text.
         output_tokens: IntCounterVec("weft_router_output_tokens_total"; "model"),
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::buf::Chain;
 use bytes::{Buf, Bytes};
-use memchr::memchr;
+use memchr::{memchr, memmem};
 
 /// A body for an engine: what the client sent, which is not copied, around what the router inserts.
 #[derive(Clone, Debug, Default)]
@@ -16,9 +16,17 @@ impl Pieces {
 
     /// The same object, with these members inserted before its own.
     pub fn with(&self, members: &str) -> Self {
-        let [_, before, ours, after] = self.0.clone();
+        let [first, before, ours, after] = self.0.clone();
+        if let Some(earlier) = first.strip_prefix(b"{") {
+            return Self([[b"{", members.as_bytes(), b",", earlier].concat().into(), before, ours, after]);
+        }
         let inside = memchr(b'{', &before).map_or(0, |at| at + 1);
         Self([format!("{{{members},").into(), before.slice(inside..), ours, after])
+    }
+
+    /// The rest of the piece in which this text first occurs.
+    pub fn after(&self, text: &str) -> Option<&[u8]> {
+        self.0.iter().find_map(|piece| Some(&piece[memmem::find(piece, text.as_bytes())? + text.len()..]))
     }
 
     /// Length of the whole body, in bytes.

@@ -30,6 +30,7 @@ use super::salts::Isolated;
 use crate::exchange::Exchange;
 use crate::refusal::Refusal;
 use crate::request_id::RequestId;
+use crate::usage::request::with_usage;
 
 /// Most engines that may have begun the same request, one after the other.
 const BEGUN_MAX: usize = 2;
@@ -206,6 +207,9 @@ impl<'r> Tries<'r> {
     async fn send(&mut self, request: &EngineRequest, picked: &mut Picked<'r>) -> Result<EngineResponse, NoAnswer> {
         let gateway = self.gateway;
         let routing = self.routing;
+        let asks_usage = if routing.streamed { with_usage(request, &picked.served.endpoint) } else { None };
+        self.exchange.hides_usage = asks_usage.is_some();
+        let request = asks_usage.as_deref().unwrap_or(request);
         let only_decodes = picked.served.endpoint.prefill_role == PrefillRole::Decodes;
         if only_decodes && Surface::of(request.path.path()).has_prompt() {
             gateway.keep_reasons(routing, picked, self.exchange);

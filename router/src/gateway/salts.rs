@@ -22,6 +22,7 @@
 use std::sync::Arc;
 
 use http::Method;
+use weft_engines::endpoint::Program;
 use weft_engines::models::{Model, Served};
 
 use crate::refusal::Refusal;
@@ -68,7 +69,7 @@ impl Isolated {
 pub(super) fn isolating(model: &Arc<Model>, isolated: Isolated, or_unknown: bool) -> Result<Arc<Model>, Refusal> {
     let isolates = |served: &Served| match isolated {
         Isolated::All => true,
-        Isolated::OnlyVllm => served.endpoint.is_vllm().unwrap_or(or_unknown),
+        Isolated::OnlyVllm => served.endpoint.program().map_or(or_unknown, |program| program == Program::Vllm),
         Isolated::None => false,
     };
     let may = |served: &Served| !served.takes_salt || isolates(served);
@@ -87,7 +88,7 @@ pub(super) fn isolating(model: &Arc<Model>, isolated: Isolated, or_unknown: bool
             model.name
         )));
     }
-    Err(match model.served.iter().find(|served| served.endpoint.is_vllm().is_none()) {
+    Err(match model.served.iter().find(|served| served.endpoint.program().is_none()) {
         Some(Served { endpoint, .. }) => Refusal::Upstream {
             endpoint: endpoint.id.to_string(),
             reason: "only vLLM isolates tenants on this path, and the router does not know yet from /v1/models which \

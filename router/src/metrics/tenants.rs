@@ -35,7 +35,7 @@ metrics! {
         requests: IntCounterVec("weft_router_tenant_requests_total"; "tenant"),
         /// Tokens of prompts, as counted by the engine, or by the router if a stream does not report them.
         prompt_tokens: IntCounterVec("weft_router_tenant_prompt_tokens_total"; "tenant"),
-        /// Tokens of answers, as counted by the engine, or by the events of a stream that does not report them.
+        /// Tokens of answers, as counted by the engine, or estimated from the text of a stream that does not report them.
         output_tokens: IntCounterVec("weft_router_tenant_output_tokens_total"; "tenant"),
         /// Prompt tokens that were loaded from a node's tiers instead of computed, as reported by the engine.
         loaded_tokens: IntCounterVec("weft_router_tenant_loaded_tokens_total"; "tenant"),

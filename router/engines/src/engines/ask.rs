@@ -14,12 +14,12 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::limits;
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, Program, SglangInfo};
 use crate::models::ModelCard;
 use crate::upstream::Upstream;
 
-/// Models that an engine serves, and the name of its program; or why it did not list them.
-type ModelList = Result<(Vec<ModelCard>, String), String>;
+/// Models that an engine serves, and its program; or why it did not list them.
+type ModelList = Result<(Vec<ModelCard>, Program), String>;
 
 /// An engine, the address that the name in its URL resolved to, if any, and its answer.
 pub(super) type Answered = (Arc<Endpoint>, Option<SocketAddr>, ModelList);
@@ -35,7 +35,12 @@ pub(super) async fn ask(upstream: Upstream, endpoint: Arc<Endpoint>, places: Arc
         timeout(WITHIN, endpoint.look_up()),
         timeout(WITHIN, limits::read(&upstream, &endpoint)),
     );
-    let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {WITHIN:?}")));
+    let mut answer = answer.unwrap_or_else(|_| Err(format!("no answer within {WITHIN:?}")));
+    // Each time, since another version may have taken its place behind a proxy.
+    if let Ok((_, Program::Sglang(info))) = &mut answer {
+        let text = timeout(WITHIN, limits::text(&upstream, &endpoint, "/server_info")).await;
+        *info = text.ok().flatten().as_deref().map(SglangInfo::read);
+    }
     (endpoint, looked_up.ok().flatten(), answer)
 }
 
@@ -73,7 +78,7 @@ async fn list(upstream: &Upstream, endpoint: &Arc<Endpoint>) -> ModelList {
         let max_model_len = model["max_model_len"].as_u64();
         Some(ModelCard { id: text("id")?, root: text("root"), parent: text("parent"), max_model_len })
     };
-    let program = data.iter().find_map(|model| model["owned_by"].as_str()).unwrap_or_default().to_owned();
+    let program = Program::of(data.iter().find_map(|model| model["owned_by"].as_str()).unwrap_or_default());
     let cards: Option<Vec<_>> = data.iter().map(card).collect();
     Ok((cards.ok_or_else(|| "a model in its list has no `id`".to_owned())?, program))
 }

@@ -74,7 +74,7 @@ impl Engine {
 
     /// Whether to ask it now. An engine that was out is asked at once: it may be another program.
     pub(super) fn is_due(&self, now: Instant, asks_all: bool) -> bool {
-        let is_due = self.due.is_some_and(|due| due <= now || self.endpoint.is_vllm().is_none());
+        let is_due = self.due.is_some_and(|due| due <= now || self.endpoint.program().is_none());
         is_due && (asks_all || self.lists_models)
     }
 }

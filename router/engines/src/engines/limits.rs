@@ -45,7 +45,7 @@ pub(super) async fn read_more(upstream: &Upstream, endpoint: &Arc<Endpoint>) {
 }
 
 /// What the engine answers, empty if it refuses to; `None`: no answer, or none for now.
-async fn text(upstream: &Upstream, endpoint: &Arc<Endpoint>, path: &'static str) -> Option<String> {
+pub(super) async fn text(upstream: &Upstream, endpoint: &Arc<Endpoint>, path: &'static str) -> Option<String> {
     /// A vLLM with all its histograms has some 100 kB of metrics, and more with many adapters.
     const BYTES_MAX: usize = 4 << 20;
     let answer = upstream.get(endpoint, &PathAndQuery::from_static(path), &HeaderMap::new()).await.ok()?;

@@ -17,7 +17,7 @@ use super::{Asked, Head, NAMESPACE, Picked, handled};
 use crate::exchange::Exchange;
 use crate::ext_proc::wire::{HeaderChanges, HttpBody, HttpHeaders, Kind, Metadata, Verdict};
 use crate::gateway::REQUEST_ID_HEADER;
-use crate::usage::Tail;
+use crate::usage::Meter;
 
 /// Name in [`NAMESPACE`] under which the gateway reports the endpoint that it asked last.
 const SERVED: &str = "x-gateway-destination-endpoint-served";
@@ -36,15 +36,14 @@ pub(super) struct ResponseHandler<'a> {
     waits_for_token: bool,
     /// Masks the salt in an error.
     mask: Option<Mask>,
-    /// The last bytes of the answer, in which the engine reports how many tokens it took.
-    tail: Tail,
+    meter: Meter,
 }
 
 impl<'a> ResponseHandler<'a> {
     pub(super) fn new(asked: &'a Asked, picked: &'a Picked, salt: &'a Bytes, exchange: Exchange) -> Self {
         let ends_as = Outcome::Answered;
-        let tail = Tail::default();
-        Self { asked, picked, salt, exchange, is_others: false, ends_as, waits_for_token: false, mask: None, tail }
+        let meter = Meter::default();
+        Self { asked, picked, salt, exchange, is_others: false, ends_as, waits_for_token: false, mask: None, meter }
     }
 
     pub(super) fn headers(&mut self, headers: HttpHeaders, metadata: Option<&Metadata>) -> Result<Verdict, Status> {
@@ -69,7 +68,9 @@ impl<'a> ResponseHandler<'a> {
             self.mask = Mask::of(status, self.salt).filter(|_| self.picked.takes_salt);
         }
         let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
-        self.waits_for_token = self.picked.routing.streamed && kind.starts_with(b"text/event-stream");
+        let is_stream = kind.starts_with(b"text/event-stream");
+        self.waits_for_token = self.picked.routing.streamed && is_stream;
+        self.meter = Meter::new(is_stream && self.ends_as == Outcome::Answered && self.asked.shows_answer);
         // A gateway that does not send the body here will not report its end either.
         self.passed(end_of_stream || !self.asked.shows_answer);
         let mut changes = HeaderChanges::default();
@@ -86,9 +87,9 @@ impl<'a> ResponseHandler<'a> {
         if !self.is_others && !is_comment(&chunk.body) {
             self.picked.endpoint.record_response(Instant::now());
         }
-        self.tail.push(&chunk.body);
+        self.meter.push(&chunk.body);
         if !self.waits_for_token && !self.is_others {
-            self.exchange.goes_on(&self.tail);
+            self.exchange.goes_on(&self.meter);
         }
         if let Some(mask) = &mut self.mask {
             chunk.body = mask.pass(chunk.body, chunk.end_of_stream);
@@ -116,7 +117,7 @@ impl Drop for ResponseHandler<'_> {
     /// Counts the tokens of the answer, however the conversation ends: if the client disconnects, the gateway breaks it
     /// off.
     fn drop(&mut self) {
-        self.exchange.wrote(&self.picked.endpoint, &self.tail);
+        self.exchange.wrote(&self.picked.endpoint, &self.meter);
     }
 }
 
