@@ -11,12 +11,15 @@
 mod access_log;
 mod attempt;
 mod body;
+mod context_length;
 mod head;
 mod model_query;
+mod paths;
 mod prepare;
 mod responses;
 mod salts;
 mod status;
+mod suspects;
 
 use std::future::poll_fn;
 use std::mem::take;
@@ -51,6 +54,7 @@ use self::attempt::Routed;
 pub(crate) use self::attempt::{Lines, Routing};
 use self::body::discard;
 pub(crate) use self::head::{LetIn, Visit};
+pub(crate) use self::suspects::Quarantine;
 use crate::admission::Admission;
 use crate::answer::{self, Body};
 use crate::callers::{Callers, strip_keys};
@@ -88,6 +92,7 @@ pub(crate) struct Gateway {
     pub(crate) paused: Paused,
     pub(crate) fleet: Arc<Mutex<Fleet>>,
     pub(crate) lines: Lines,
+    pub(crate) quarantine: Quarantine,
     pub(crate) prompts: Arc<Prompts>,
     /// `None` without a fabric, since there are no nodes to send hints to.
     pub(crate) hints: Option<Arc<Hints>>,

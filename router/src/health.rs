@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 use tracing::{info, warn};
 use weft_engines::endpoint::{Change, Endpoint, Probe};
+use weft_engines::sleep;
 
 use crate::config::HealthConfig;
 use crate::gateway::Gateway;
@@ -97,6 +98,9 @@ impl Prober {
                 );
             }
             Change::Back => info!(endpoint = %endpoint.id, "an endpoint passes its probes: it gets requests again"),
+        }
+        if matches!(found, Probe::Passed | Probe::NoSuchPath) {
+            sleep::check(&gateway.upstream, endpoint).await;
         }
     }
 }

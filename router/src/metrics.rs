@@ -59,7 +59,7 @@ metrics! {
         others_in_flight: IntGauge("weft_router_others_in_flight_requests"),
         /// Known endpoints, by state. full, late: others are preferred; unheard: it has not listed its models yet;
         /// failing: it fails requests, but still gets them, since no other endpoint serves its model; out: it fails
-        /// probes or requests, and gets none; paused: by an operator.
+        /// probes or requests, and gets none; asleep: vLLM sleeps; paused: by an operator.
         endpoints: IntGaugeVec("weft_router_endpoints"; "state"),
         hints: HintCounts,
         keeps: KeepCounts,

@@ -31,11 +31,8 @@ pub(crate) enum Refusal {
          models: {known}"
     )]
     ModelsNotLoaded { known: String },
-    #[error(
-        "unknown path {path}: expected /v1/chat/completions, /v1/completions, /v1/models, another path under /v1/, or \
-         one of {others}"
-    )]
-    UnknownPath { path: String, others: String },
+    #[error("unknown path {path}: {hint}")]
+    UnknownPath { path: String, hint: &'static str },
     #[error("{path} accepts only {allowed}")]
     Method { path: String, allowed: &'static str },
     #[error("the body exceeds the limit of {bytes_max} bytes: send a shorter one")]
@@ -58,9 +55,14 @@ pub(crate) enum Refusal {
     Upstream { endpoint: String, reason: String },
     #[error(
         "endpoint {endpoint} has sent nothing since it got this request, and answers no probes. The request may be to \
-         blame, so it was not sent to another endpoint: send it again only if the engine's log names another cause"
+         blame, so it is not tried again: send it again only if the engine's log names another cause"
     )]
     FellSilent { endpoint: String },
+    #[error(
+        "two endpoints fell silent after they got this same request, so it is refused for ten minutes: see the engines' \
+         logs, and change the request"
+    )]
+    Quarantined,
     #[error("this router is shutting down, and the engine did not answer in time: try again in a second")]
     ShuttingDown,
 }
@@ -90,7 +92,9 @@ impl Refusal {
                 (StatusCode::TOO_MANY_REQUESTS, "rate_limit_exceeded")
             }
             Self::NoEndpoint { .. } => (StatusCode::SERVICE_UNAVAILABLE, "no_endpoint"),
-            Self::Upstream { .. } | Self::FellSilent { .. } => (StatusCode::BAD_GATEWAY, "endpoint_failed"),
+            Self::Upstream { .. } | Self::FellSilent { .. } | Self::Quarantined => {
+                (StatusCode::BAD_GATEWAY, "endpoint_failed")
+            }
             Self::ShuttingDown => (StatusCode::SERVICE_UNAVAILABLE, "shutting_down"),
         }
     }
@@ -118,7 +122,7 @@ impl Refusal {
         if status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        if let Self::FellSilent { .. } = self {
+        if let Self::FellSilent { .. } | Self::Quarantined = self {
             response.headers_mut().insert(SHOULD_RETRY_HEADER, HeaderValue::from_static("false"));
         }
         if let Self::Method { allowed, .. } = self {
@@ -206,4 +210,25 @@ pub(crate) fn json(status: StatusCode, value: &serde_json::Value) -> Response<By
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    /// The codes are read from this file, so that a new one cannot be forgotten.
+    #[test]
+    fn the_manual_has_each_error_code_with_its_status() {
+        let manual = include_str!("../../docs/http.md");
+        let source = include_str!("refusal.rs").split_once("fn status_and_code").unwrap().1;
+        let arms = source.split_once("fn outcome").unwrap().0.split("(StatusCode::").skip(1);
+        let mut codes = 0;
+        for (constant, rest) in arms.filter_map(|arm| arm.split_once(", \"")) {
+            let code = rest.split('"').next().unwrap();
+            let row = manual.lines().find(|row| row.contains(&format!(" | `{code}` | ")));
+            let status = &row.unwrap_or_else(|| panic!("{code} is missing in docs/http.md"))[2..5];
+            let reason = status.parse::<http::StatusCode>().unwrap().canonical_reason().unwrap();
+            assert_eq!(reason.to_uppercase().replace(' ', "_"), constant, "{code}");
+            codes += 1;
+        }
+        assert!(codes >= 15, "only {codes} codes were found");
+    }
 }

@@ -28,7 +28,7 @@ use weft_types::{EndpointId, IndexKey};
 
 pub use self::answers::Answers;
 use self::health::Health;
-pub use self::health::{Change, Probe, State};
+pub use self::health::{Change, Probe, Sleep, State};
 pub use self::kept::KeptShare;
 pub use self::limits::Limits;
 pub use self::prefill_role::PrefillRole;
@@ -91,9 +91,11 @@ pub struct Endpoint {
     number: AtomicU16,
     /// What [`Endpoint::program`] returns.
     program: Mutex<Option<Program>>,
+    /// What [`Endpoint::has_listed`] returns.
+    has_listed: AtomicBool,
     /// What it has room for.
     pub limits: Limits,
-    /// Notified at each probe that the endpoint leaves unanswered while it hangs.
+    /// Notified at each probe that the endpoint leaves unanswered while it hangs, and while it sleeps.
     silent: Notify,
     /// How many answers it gave, by status.
     pub answers: Answers,
@@ -175,6 +177,7 @@ impl Endpoint {
             kept: KeptShare::default(),
             number: AtomicU16::new(new_number()),
             program: Mutex::default(),
+            has_listed: AtomicBool::new(false),
             limits: Limits::default(),
             silent: Notify::new(),
             answers: Answers::default(),
@@ -290,8 +293,14 @@ impl Endpoint {
         *self.program.lock()
     }
 
+    /// Whether the engine has ever listed its models to the router, and so needs no API key that only clients have.
+    pub fn has_listed(&self) -> bool {
+        self.has_listed.load(Ordering::Relaxed)
+    }
+
     /// Records which program the engine is. What an SGLang said before stays valid if it is too busy to repeat it.
     pub(crate) fn set_program(&self, program: Program) {
+        self.has_listed.store(true, Ordering::Relaxed);
         let mut known = self.program.lock();
         if !matches!((*known, program), (Some(Program::Sglang(_)), Program::Sglang(None))) {
             *known = Some(program);

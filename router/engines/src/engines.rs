@@ -12,7 +12,7 @@
 
 mod ask;
 mod engine;
-mod limits;
+pub(crate) mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -228,7 +228,7 @@ impl Engines {
             return;
         }
         for (alias, shares) in &self.config.aliases {
-            for name in shares.keys().filter(|name| models.served().all(|model| model.name != **name)) {
+            for name in shares.keys().filter(|name| models.get_served(name).is_none()) {
                 self.faults.insert(format!(
                     "alias {alias} sends no requests to model {name}, since no engine lists it. If its engines are \
                      running, the model has another name: see /v1/models"
@@ -335,6 +335,7 @@ impl Engines {
         match answer {
             Ok((listed, program)) => {
                 endpoint.set_program(program);
+                endpoint.limits.set_context(listed.iter().filter_map(|model| model.max_model_len).max());
                 let is_complete = endpoint.program() != Some(Program::Sglang(None));
                 engine.due = Some(Instant::now() + if is_complete { Self::ASK_EVERY } else { Self::ASK_AGAIN });
                 engine.last_error = None;

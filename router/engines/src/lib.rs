@@ -26,6 +26,7 @@ pub mod outcome;
 pub mod pieces;
 pub mod residency;
 pub mod salt_mask;
+pub mod sleep;
 pub mod tls;
 pub mod upstream;
 pub mod wake_flag;

@@ -9,7 +9,7 @@ use weft_tokens::ModelFiles;
 use weft_types::{Contract, ContractId, EndpointId, ModelKey, NodeId, NodeSpec, Roster, Tier};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, Program};
 use crate::engines::Engine;
 use crate::model_counts::ModelCounts;
 
@@ -35,6 +35,8 @@ const TIME_TO_SAY: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub struct Models {
     by_name: BTreeMap<String, Arc<Model>>,
+    /// These models by their [other names](ModelCard::other_names), as far as each stands for only one.
+    by_other_name: BTreeMap<String, Arc<Model>>,
     /// Aliases for some of these models.
     aliases: BTreeMap<String, Arc<Model>>,
     endpoints: BTreeMap<EndpointId, Arc<Endpoint>>,
@@ -104,6 +106,10 @@ pub struct ModelCard {
     pub parent: Option<String>,
     /// Maximum number of tokens in a prompt and its answer together.
     pub max_model_len: Option<u64>,
+    /// Other names that clients of the engine know it by. The engine gets `id` in their place.
+    pub other_names: Vec<String>,
+    /// The engine answers a request for any name with this model.
+    pub takes_any_name: bool,
 }
 
 impl ModelCard {
@@ -117,6 +123,12 @@ impl ModelCard {
         self.root = self.root.take().or_else(|| other.root.clone());
         self.parent = self.parent.take().or_else(|| other.parent.clone());
         self.max_model_len = self.max_model_len.into_iter().chain(other.max_model_len).min();
+        self.takes_any_name |= other.takes_any_name;
+        for name in &other.other_names {
+            if !self.other_names.contains(name) {
+                self.other_names.push(name.clone());
+            }
+        }
     }
 }
 
@@ -151,11 +163,15 @@ impl Models {
         }
         let by_name = building.finish(faults);
         let missed = before.missed_from(&by_name, tokenizers.keys().chain(aliases.keys()));
-        let aliases = aliases.iter().filter_map(|(name, shares)| Model::alias(name, shares, &by_name));
+        let by_other_name = by_other_name(&by_name);
+        let mut by_any_name = by_other_name.clone();
+        by_any_name.extend(by_name.clone());
+        let aliases = aliases.iter().filter_map(|(name, shares)| Model::alias(name, shares, &by_any_name));
         let (known, unlisted): (Vec<_>, Vec<_>) = engines.values().partition(|engine| engine.has_models());
         Self {
             aliases: aliases.map(|alias| (alias.name.clone(), Arc::new(alias))).collect(),
             by_name,
+            by_other_name,
             pending_until: known
                 .iter()
                 .filter(|engine| engine.has_yet_to_list())
@@ -170,12 +186,23 @@ impl Models {
 
     /// The model or alias with this name.
     pub fn get(&self, name: &str) -> Option<&Arc<Model>> {
-        self.aliases.get(name).or_else(|| self.by_name.get(name))
+        self.aliases.get(name).or_else(|| self.get_served(name))
     }
 
     /// The model with this name, even if an alias has the same one.
     pub fn get_served(&self, name: &str) -> Option<&Arc<Model>> {
-        self.by_name.get(name)
+        self.by_name.get(name).or_else(|| self.by_other_name.get(name))
+    }
+
+    /// The model that engines answer with if they get a name that they do not list; `None`: they refuse it, or there are
+    /// several models. SGLang takes what follows a colon for an adapter, whatever stands before it.
+    pub fn for_unlisted(&self, name: &str) -> Option<&Arc<Model>> {
+        let only = self.only().filter(|model| model.card.takes_any_name)?;
+        let is_sglang = |served: &Served| matches!(served.endpoint.program(), Some(Program::Sglang(_)) | None);
+        match name.split_once(':').filter(|_| only.served.iter().all(is_sglang)) {
+            Some((_, adapter)) => self.by_name.get(&format!("{}:{}", only.name, adapter.trim())),
+            None => Some(only),
+        }
     }
 
     /// The only model, if there is just one. Names that the same engines serve count as one model, and adapters do not
@@ -218,7 +245,7 @@ impl Models {
     /// model is served at all.
     pub fn missed(&self, name: Option<&str>) -> Option<&Arc<Model>> {
         let mut missed = self.missed.values().filter(|(_, until)| is_awaited(*until));
-        let found = missed.find(|(missed, _)| name.map_or(self.by_name.is_empty(), |name| missed.name == name));
+        let found = missed.find(|(missed, _)| name.map_or(self.by_name.is_empty(), |name| missed.is_called(name)));
         found.map(|(model, _)| model)
     }
 
@@ -290,6 +317,10 @@ impl Model {
         };
         let highest = self.shares.iter().max_by(|one, other| lot(one).total_cmp(&lot(other)));
         highest.map_or(self, |(model, _)| model)
+    }
+
+    fn is_called(&self, name: &str) -> bool {
+        self.name == name || self.card.other_names.iter().any(|other| other == name)
     }
 
     /// For an adapter: a number that is the same at all routers.
@@ -414,6 +445,17 @@ impl Building<'_> {
         };
         self.models.into_iter().map(finished).collect()
     }
+}
+
+/// Models by their other names, except for names that several have.
+fn by_other_name(models: &BTreeMap<String, Arc<Model>>) -> BTreeMap<String, Arc<Model>> {
+    let mut found = BTreeMap::new();
+    for model in models.values() {
+        for name in model.card.other_names.iter().filter(|name| !models.contains_key(*name)) {
+            found.entry(name.clone()).and_modify(|only| *only = None).or_insert_with(|| Some(Arc::clone(model)));
+        }
+    }
+    found.into_iter().filter_map(|(name, model)| Some((name, model?))).collect()
 }
 
 /// Whether something is still expected; `None`: for ever.

@@ -2,6 +2,8 @@
 //!
 //! This is only for HTTP. The fabric between weft's own processes has other certificates.
 
+mod listed;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, fs, io};
@@ -9,6 +11,7 @@ use std::{fmt, fs, io};
 use arc_swap::ArcSwap;
 use serde::Deserialize;
 use tokio::net::TcpStream;
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
@@ -20,6 +23,7 @@ use weft_service::certs::has_expired;
 use weft_service::renewal;
 use weft_service::run::chain;
 
+use self::listed::ListedOrSigned;
 use crate::faults::Faults;
 
 /// A connection, with TLS or without.
@@ -43,8 +47,8 @@ pub struct TlsConfig {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EngineTlsConfig {
-    /// PEM file with the certificates of the CAs that sign engines' certificates. A self-signed certificate can be
-    /// listed itself if it is not a CA's: `openssl req -x509 -addext basicConstraints=critical,CA:FALSE`.
+    /// PEM file with the certificates of the CAs that sign engines' certificates, or with the engines' own, if
+    /// these are self-signed.
     pub ca: PathBuf,
     /// PEM file with the certificate chain that the router shows to engines that ask for one. Default none.
     pub cert: Option<PathBuf>,
@@ -269,7 +273,10 @@ fn server(files: &TlsConfig) -> Result<Arc<ServerConfig>, TlsError> {
 fn client(files: &EngineTlsConfig) -> Result<Arc<ClientConfig>, TlsError> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.expect("ring speaks every version that is on by default");
-    let builder = builder.with_root_certificates(roots(&files.ca)?);
+    let signed = WebPkiServerVerifier::builder_with_provider(roots(&files.ca)?, provider()).build();
+    let signed = signed.expect("there is a root, and no revocation list");
+    let verifier = ListedOrSigned { listed: certificates(&files.ca)?, signed };
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match (&files.cert, &files.key) {
         (None, None) => builder.with_no_client_auth(),
         (Some(cert), Some(file)) => {

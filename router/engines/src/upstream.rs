@@ -31,7 +31,7 @@ pub use self::connection::NoAnswer;
 pub(crate) use self::idle::Idle;
 pub use self::key::EngineKey;
 use crate::announcement::{Announcement, after_comments, is_comment};
-use crate::endpoint::{DATA_RANK_HEADER, Endpoint, Probe, Reply};
+use crate::endpoint::{DATA_RANK_HEADER, Endpoint, Probe, Reply, Sleep};
 use crate::pieces::Pieces;
 use crate::salt_mask::Mask;
 
@@ -177,6 +177,7 @@ impl Upstream {
             asked = timeout(within, arriving) => asked.unwrap_or(Err(NoAnswer::Late { within })),
             is_blamed = endpoint.until_it_hangs() => Err(match is_blamed {
                 true => NoAnswer::FellSilent,
+                false if endpoint.sleep() == Sleep::Asleep => NoAnswer::Asleep,
                 false => NoAnswer::Unanswered("it does not answer probes".to_owned()),
             }),
         };

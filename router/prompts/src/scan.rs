@@ -6,6 +6,7 @@
 //! take the one, and the router the other.
 
 mod chat;
+mod form;
 mod media;
 mod names;
 mod retention;
@@ -86,7 +87,7 @@ impl<'a> Scan<'a> {
         let form = FORMS.iter().any(is) && !may_be_object(body);
         match !surface.has_prompt() && (body.is_empty() || form) {
             true => {
-                let (model, model_at) = form_model(body).unzip();
+                let (model, model_at) = form::model(body).unzip();
                 let model = model.map(Cow::Borrowed);
                 let model_at = model_at.unwrap_or_default();
                 // Nearly all of the body is a file.
@@ -163,15 +164,6 @@ impl<'a> Scan<'a> {
 fn may_be_object(body: &[u8]) -> bool {
     let is_before_text = |byte: &u8| matches!(byte, 0 | 0xef | 0xbb | 0xbf | 0xfe | 0xff) || byte.is_ascii_whitespace();
     body.iter().find(|byte| !is_before_text(byte)) == Some(&b'{')
-}
-
-/// The value of a form's part called `model` (RFC 7578). If a file before it contains such a part, the request goes to
-/// another engine, and nothing worse happens.
-fn form_model(body: &[u8]) -> Option<(&str, Range<usize>)> {
-    let part = memmem::find(body, b"name=\"model\"")?;
-    let start = part + memmem::find(&body[part..], b"\r\n\r\n")? + 4;
-    let end = start + memmem::find(&body[start..], b"\r\n")?;
-    Some((std::str::from_utf8(&body[start..end]).ok()?, start..end))
 }
 
 fn quoted(text: &str) -> String {

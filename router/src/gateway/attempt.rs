@@ -8,6 +8,7 @@ mod prefill;
 mod priority;
 
 use std::future::poll_fn;
+use std::mem::replace;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,8 +26,9 @@ use weft_types::EndpointId;
 
 use self::decide::Picked;
 pub(crate) use self::hold::Lines;
-use super::Gateway;
+use super::context_length::no_longer_than;
 use super::salts::Isolated;
+use super::{Gateway, suspects};
 use crate::exchange::Exchange;
 use crate::refusal::Refusal;
 use crate::request_id::RequestId;
@@ -85,6 +87,9 @@ impl Gateway {
         exchange: &mut Exchange,
     ) -> Result<Routed, Refusal> {
         self.check_deadline(routing, |_| false, exchange)?;
+        if self.quarantine.has(routing.let_through, &request.body) {
+            return Err(Refusal::Quarantined);
+        }
         let mut tried = Vec::new();
         let mut in_line = None;
         // Boxed, since few requests need these: otherwise they would enlarge the future of every request.
@@ -105,6 +110,7 @@ impl Gateway {
             full: 0,
             unreached: 0,
             is_over: false,
+            is_suspect: false,
             erred: None,
             fallback: None,
         };
@@ -120,11 +126,12 @@ impl Gateway {
             }
             let asked = tries.send(request, &mut picked).await;
             match asked {
+                Ok(arrived) if tries.may_fit_elsewhere(&picked, arrived.status()) => tries.too_long(&picked, arrived),
                 Ok(arrived) if self.is_for_client(&picked.served.endpoint, arrived.status()) => {
                     return Ok(tries.accept(&picked, arrived));
                 }
                 Ok(arrived) => tries.failed(&picked, arrived),
-                Err(no_answer) => tries.unanswered(&picked, &no_answer),
+                Err(no_answer) => tries.unanswered(&picked, &no_answer, &request.body),
             }
         }
         let nobody = || Err(Refusal::NoEndpoint { model: routing.model.name.clone() });
@@ -160,6 +167,8 @@ struct Tries<'r> {
     unreached: usize,
     /// Whether no other endpoint may be tried, since this one may still be busy with the request.
     is_over: bool,
+    /// Whether an endpoint fell silent after it got the request.
+    is_suspect: bool,
     /// The last endpoint that failed the request.
     erred: Option<Arc<Endpoint>>,
     /// What the client gets if no other endpoint does better, and the failure that this comes from.
@@ -172,10 +181,14 @@ struct Tries<'r> {
 enum Failure {
     /// The endpoint refused the router's API key. The client would mistake this for a refusal of its own key.
     KeyRefused,
+    /// The endpoint refused the request, and another has a longer context.
+    TooLong,
     /// No answer came.
     Unanswered,
     /// The endpoint answered with an error.
     Error,
+    /// The endpoint fell silent. After any other error, the client would repeat a request that may hang engines.
+    FellSilent,
 }
 
 impl<'r> Tries<'r> {
@@ -243,6 +256,21 @@ impl<'r> Tries<'r> {
         self.routed(picked, arrived)
     }
 
+    /// Whether an endpoint may have refused the request for its length, and another has a longer context. Each program
+    /// has its own words for that, so all answers with this status count.
+    fn may_fit_elsewhere(&self, picked: &Picked<'_>, status: StatusCode) -> bool {
+        let has_longer = || no_longer_than(&self.routing.model, &picked.served.endpoint).is_some();
+        status == StatusCode::BAD_REQUEST && self.gateway.limits.retry && has_longer()
+    }
+
+    /// Leaves only endpoints with a longer context than the one that refused the request, which is not to blame.
+    fn too_long(&mut self, picked: &Picked<'_>, arrived: EngineResponse) {
+        let shorter = no_longer_than(&self.routing.model, &picked.served.endpoint).into_iter().flatten();
+        self.tried.extend(shorter.map(|served| served.endpoint.id.clone()));
+        let routed = self.routed(picked, arrived);
+        self.record_failure(picked, "it answered 400, and others have a longer context", Failure::TooLong, Ok(routed));
+    }
+
     /// The endpoint's answer is not final for the client: records the failure.
     fn failed(&mut self, picked: &Picked<'_>, arrived: EngineResponse) {
         let endpoint = &picked.served.endpoint;
@@ -272,7 +300,7 @@ impl<'r> Tries<'r> {
     }
 
     /// The endpoint did not answer: records the failure.
-    fn unanswered(&mut self, picked: &Picked<'_>, no_answer: &NoAnswer) {
+    fn unanswered(&mut self, picked: &Picked<'_>, no_answer: &NoAnswer, body: &Bodies) {
         let endpoint = &picked.served.endpoint;
         let reason = no_answer.to_string();
         match no_answer {
@@ -285,26 +313,30 @@ impl<'r> Tries<'r> {
                 self.begun += 1;
                 self.request_failed(endpoint, &reason);
             }
-            // The engine may be busy with this request, or have crashed because of it. Another engine would have to do
-            // all of the work again, and could end the same way.
             NoAnswer::FellSilent => {
-                self.is_over = true;
+                self.begun += 1;
+                if replace(&mut self.is_suspect, true) {
+                    self.gateway.quarantine.add(Instant::now(), body);
+                }
+                self.tried.extend(suspects::spared(&self.routing.model, Instant::now()));
                 self.gateway.log_failure(endpoint, self.routing, &reason, None);
             }
+            // The engine may be busy with this request. Another would have to do all of the work again.
             NoAnswer::Late { .. } => {
                 self.is_over = true;
                 self.gateway.log_failure(endpoint, self.routing, &reason, None);
                 self.exchange.given_up();
             }
-            // The endpoint is not to blame: it got no request.
-            NoAnswer::NoPrefill => {}
+            // The endpoint is not to blame: it got no request, or was put to sleep.
+            NoAnswer::NoPrefill | NoAnswer::Asleep => {}
         }
         let refusal = match no_answer {
-            NoAnswer::NoPrefill => Refusal::NoEndpoint { model: self.routing.model.name.clone() },
+            NoAnswer::NoPrefill | NoAnswer::Asleep => Refusal::NoEndpoint { model: self.routing.model.name.clone() },
             NoAnswer::FellSilent => Refusal::FellSilent { endpoint: endpoint.id.to_string() },
             _ => Refusal::Upstream { endpoint: endpoint.id.to_string(), reason: reason.clone() },
         };
-        self.record_failure(picked, &reason, Failure::Unanswered, Err(refusal));
+        let failure = if matches!(no_answer, NoAnswer::FellSilent) { Failure::FellSilent } else { Failure::Unanswered };
+        self.record_failure(picked, &reason, failure, Err(refusal));
     }
 
     /// The endpoint failed the request. If another endpoint did so before, the request is to blame: otherwise, a client

@@ -1,8 +1,7 @@
 //! Checks by the head of a request who may send it, in the same way for clients of the router and for those of a
 //! gateway.
 //!
-//! Engines have paths that are not for clients, such as `/flush_cache`, `/sleep` and `/update_weights_from_disk`: only
-//! paths that are named here reach them. No part of a body is read before its request is let in.
+//! No part of a body is read before its request is let in.
 
 use std::sync::Arc;
 
@@ -10,31 +9,19 @@ use bytes::Bytes;
 use http::header::CONTENT_ENCODING;
 use http::{HeaderMap, Method, Response};
 use percent_encoding::percent_decode_str;
+use weft_engines::endpoint::Endpoint;
 use weft_prompts::caller::Caller;
 use weft_prompts::prompt::Surface;
 use weft_types::TenantId;
 
 use super::Gateway;
 use super::model_query::find_model;
+use super::paths::{HEALTH, UNAUTHENTICATED, surface};
 use super::responses::in_path;
 use super::salts::Isolated;
 use crate::answer;
 use crate::exchange::Exchange;
 use crate::refusal::{Refusal, brief};
-
-/// Paths for clients that are not below `/v1/`.
-const PATHS: [&str; 10] = [
-    "/generate",
-    "/inference/v1/generate",
-    "/tokenize",
-    "/detokenize",
-    "/rerank",
-    "/v2/rerank",
-    "/v2/embed",
-    "/score",
-    "/classify",
-    "/pooling",
-];
 
 /// Path at which clients ask about one model, up to the model's name.
 const ONE_MODEL: &str = "/v1/models/";
@@ -80,8 +67,8 @@ impl Gateway {
         turns_of: Option<TenantId>,
     ) -> Result<LetIn, Refusal> {
         let reads = matches!(*method, Method::GET | Method::HEAD);
-        // Load balancers probe without a key.
-        if reads && path == "/health" {
+        // Load balancers probe without a key, and SageMaker also by `POST`.
+        if reads && HEALTH.contains(&path) || *method == Method::POST && path == "/ping" {
             return Ok(LetIn::Answered(answer::health(self.ready())));
         }
         let caller = self.callers.identify_for(headers, turns_of)?;
@@ -95,6 +82,14 @@ impl Gateway {
                 .map(|model| LetIn::Answered(answer::model(model)));
         }
         let surface = surface(method, path)?;
+        if UNAUTHENTICATED.contains(&path) && self.may_leave_keys_to_engines() {
+            return Err(Refusal::UnknownPath {
+                path: path.to_owned(),
+                hint: "vLLM checks no API key there, and an engine may require the clients' keys, since it has not \
+                       listed its models to the router. Use a path under /v1/, or ask the operator of this cluster to \
+                       set `engine_key_file`, or to remove `models` from engines that need no key",
+            });
+        }
         if let Some(encoding) = headers.get(CONTENT_ENCODING).filter(|encoding| *encoding != "identity") {
             return Err(Refusal::Encoding { encoding: brief(&String::from_utf8_lossy(encoding.as_bytes())) });
         }
@@ -102,6 +97,12 @@ impl Gateway {
         let isolated = Isolated::on(method, path);
         let response = in_path(method, path);
         Ok(LetIn::ForEngine(Visit { surface, isolated, response, caller, exchange }))
+    }
+
+    /// Whether it may be an engine that checks the clients' API keys.
+    fn may_leave_keys_to_engines(&self) -> bool {
+        let may_check = |endpoint: &Arc<Endpoint>| !endpoint.has_listed() && self.upstream.key_of(endpoint).is_none();
+        self.models.load().endpoints().values().any(|endpoint| endpoint.serves() && may_check(endpoint))
     }
 
     /// Admits a request to those in flight, unless there are too many.
@@ -112,75 +113,5 @@ impl Gateway {
             Refusal::Overloaded { in_flight: self.limits.requests }
         })?;
         Ok(Exchange::begin(&self.metrics, &self.prompts, &self.bodies, place, admitted))
-    }
-}
-
-/// The API that a path belongs to, if clients may use the path with this method.
-fn surface(method: &Method, path: &str) -> Result<Surface, Refusal> {
-    let takes = |allowed| Err(Refusal::Method { path: path.to_owned(), allowed });
-    match (path, *method == Method::POST) {
-        ("/health" | "/v1/models", _) => takes("GET, HEAD"),
-        ("/v1/chat/completions" | "/v1/completions", false) => takes("POST"),
-        // Nearly all requests have one of these paths, in which nothing has to be decoded.
-        ("/v1/chat/completions" | "/v1/completions", true) => Ok(Surface::of(path)),
-        (path, false) if PATHS.contains(&path) => takes("POST"),
-        (path, true) if PATHS.contains(&path) || passes(path) => {
-            Ok(Surface::of(&percent_decode_str(path).decode_utf8_lossy()))
-        }
-        // Browsers ask by `OPTIONS` whether a page may call, and engines would allow all pages.
-        (path, false) if passes(path) && *method == Method::OPTIONS => takes("GET, HEAD, POST, PUT, PATCH, DELETE"),
-        (path, false) if passes(path) => Ok(Surface::Other),
-        _ => Err(Refusal::UnknownPath { path: brief(path), others: PATHS.join(", ") }),
-    }
-}
-
-/// Whether a path below `/v1/` is for clients. `/v1/../metrics` and `/v1//responses` are not: engines, or proxies in
-/// front of them, read them as other paths. Neither are paths that change an engine for everybody, that show a request
-/// as the engine gets it, with the caller's salt, or that count all that the engine computes.
-fn passes(path: &str) -> bool {
-    const OPERATORS: [&str; 5] = ["load_lora_adapter", "unload_lora_adapter", "render", "derender", "loads"];
-    let read = percent_decode_str(path).decode_utf8_lossy();
-    let is_kept_out = |part: &str| matches!(part, "." | "..") || OPERATORS.contains(&part);
-    path.starts_with("/v1/") && !read.contains("//") && !read.split('/').any(is_kept_out)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_what_is_for_clients_reaches_an_engine() {
-        let of = |method, path| surface(&method, path).map_err(|refusal| refusal.to_string());
-        assert_eq!(of(Method::POST, "/v1/chat/completions"), Ok(Surface::Chat));
-        assert_eq!(of(Method::POST, "/generate"), Ok(Surface::Completion));
-        assert_eq!(of(Method::POST, "/inference/v1/generate"), Ok(Surface::Tokens));
-        assert_eq!(of(Method::POST, "/v2/embed"), Ok(Surface::Other));
-        assert_eq!(of(Method::POST, "/tokenize"), Ok(Surface::Aside));
-        assert_eq!(of(Method::POST, "/v1/%72esponses"), Ok(Surface::Responses), "as engines read it");
-        for (method, path) in [(Method::POST, "/v1/embeddings"), (Method::GET, "/v1/responses/7")] {
-            assert_eq!(of(method, path), Ok(Surface::Other), "{path}");
-        }
-        for path in [
-            "/v1/load_lora_adapter",
-            "/v1//unload_lora_adapter",
-            "/v1/%2Fresponses",
-            "/v1/chat/completions/render",
-            "/v1/loads",
-            "/inference/v1/other",
-            "/v2/chat",
-            "/flush_cache",
-            "/v1/../sleep",
-            "/v1/%2E%2e/sleep",
-            "/v1/..%2Fsleep",
-            "/v1",
-            "/v1%2Fmodels",
-            "*",
-            "",
-        ] {
-            assert!(of(Method::POST, path).unwrap_err().starts_with("unknown path "), "{path}");
-        }
-        assert_eq!(of(Method::POST, "/v1/models"), Err("/v1/models accepts only GET, HEAD".to_owned()));
-        assert_eq!(of(Method::GET, "/rerank"), Err("/rerank accepts only POST".to_owned()));
-        assert!(of(Method::OPTIONS, "/v1/messages").unwrap_err().starts_with("/v1/messages accepts only GET, "));
     }
 }

@@ -39,7 +39,7 @@ impl Gateway {
             MayServe::Keeper(model) => Ok(Arc::clone(model)),
             MayServe::Isolating { isolated, or_unknown } => {
                 let models = self.models.load();
-                let model = find_model(&models, &self.discovery, query.name)?.of_chat(query.chat);
+                let model = model_for_request(&models, &self.discovery, query.name)?.of_chat(query.chat);
                 salts::isolating(model, *isolated, *or_unknown)
             }
         }
@@ -62,6 +62,23 @@ impl Gateway {
         let left = query.deadline.map_or(within, |deadline| deadline.saturating_duration_since(Instant::now()));
         until(within.min(left), || awaited().is_none()).await;
     }
+}
+
+/// As [`find_model`], and for a name that no engine lists or may list soon, the model that engines would answer with.
+pub(super) fn model_for_request<'m>(
+    models: &'m Models,
+    discovery: &Discovery,
+    name: Option<&str>,
+) -> Result<&'m Arc<Model>, Refusal> {
+    /// What SGLang's clients send if they name no model, which is no name of one that is still to come.
+    const DEFAULT: Option<&str> = Some("default");
+    find_model(models, discovery, name).or_else(|refusal| {
+        let is_unknown = match refusal {
+            Refusal::ModelsNotLoaded { .. } => name == DEFAULT,
+            ref other => matches!(other, Refusal::UnknownModel { .. }),
+        };
+        name.filter(|_| is_unknown).and_then(|name| models.for_unlisted(name)).ok_or(refusal)
+    })
 }
 
 /// Finds the model with this name; without a name, the only model.

@@ -14,6 +14,7 @@ use weft_prompts::prompt::{Prompt, Surface};
 use weft_prompts::scan::{BadRequest, Scan};
 
 use super::attempt::Routing;
+use super::context_length::fitting;
 use super::head::Visit;
 use super::model_query::{MayServe, ModelQuery};
 use super::responses::{self, StoredResponses};
@@ -59,6 +60,7 @@ impl Gateway {
             scan = Scan::of(surface, headers, &body)?;
         }
         let prompt = self.prompts.read(surface, &model, &body, &scan, &sender.caller).await?;
+        let model = fitting(model, &prompt);
         let retentions = if self.prompts.sessions.is_some() { scan.retentions() } else { Vec::new() };
         // Requests with the same key begin alike: they should go where the others went.
         let session = session.or(scan.cache_key);

@@ -32,7 +32,7 @@ use weft_prompts::prompt::Surface;
 use weft_types::Owner;
 
 use super::Gateway;
-use super::model_query::find_model;
+use super::model_query::model_for_request;
 use crate::callers::strip_keys;
 use crate::refusal::{Refusal, brief};
 
@@ -147,7 +147,7 @@ impl Gateway {
         let models = self.models.load();
         let asked: Vec<&Arc<Model>> = match model.filter(|name| !name.is_empty()) {
             Some(name) => {
-                let model = find_model(&models, &self.discovery, Some(name))?;
+                let model = model_for_request(&models, &self.discovery, Some(name))?;
                 once(model).chain(model.shares.iter().map(|(model, _)| model)).collect()
             }
             None => models.served().collect(),

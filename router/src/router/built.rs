@@ -33,7 +33,7 @@ use crate::callers::{Callers, KeyFile};
 use crate::config::{Config, HealthConfig};
 use crate::cors::Cors;
 use crate::explain::Explain;
-use crate::gateway::{Gateway, Lines};
+use crate::gateway::{Gateway, Lines, Quarantine};
 use crate::health;
 use crate::metrics::{Metrics, ShownAnswers};
 use crate::traces::Traces;
@@ -114,6 +114,7 @@ impl Built {
                 Fleet::new(config.policy, config.priors).reserving(config.admission.reserve_within),
             )),
             lines: Lines::default(),
+            quarantine: Quarantine::default(),
             hints,
             prompts: Arc::new(Prompts::new(
                 residency,

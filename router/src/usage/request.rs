@@ -9,7 +9,7 @@ use weft_engines::endpoint::Endpoint;
 use weft_engines::pieces::Pieces;
 use weft_engines::upstream::{Bodies, EngineRequest};
 
-const PATHS: [&str; 3] = ["/v1/chat/completions", "/v1/completions", "/inference/v1/generate"];
+const PATHS: [&str; 4] = ["/v1/chat/completions", "/v1/completions", "/invocations", "/inference/v1/generate"];
 const NAME: &str = "\"stream_options\"";
 const MEMBER: &str = r#""stream_options":{"include_usage":true}"#;
 /// Largest body that is parsed and copied to change the client's own `stream_options`, which takes some milliseconds.

@@ -1,5 +1,6 @@
 //! An engine for tests, which control each of its answers.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio_rustls::TlsAcceptor;
@@ -23,6 +25,9 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::soon;
 
 type EngineResponse = Response<UnsyncBoxBody<Bytes, std::io::Error>>;
+
+/// Pages that an engine answers by itself, by path; `None`: with 404.
+type Pages = Arc<Mutex<BTreeMap<&'static str, Option<String>>>>;
 
 /// Tokens that fit into its memory, as it says in its metrics.
 pub(crate) const MEMORY_TOKENS: u64 = 1_000_000;
@@ -38,6 +43,7 @@ pub(crate) struct Engine {
     pub(crate) overloaded: Arc<AtomicBool>,
     /// Once cancelled, probes are left unanswered.
     frozen: CancellationToken,
+    pages: Pages,
     asked: mpsc::Receiver<Asked>,
     asked_for_models: mpsc::Receiver<Asked>,
     stop: CancellationToken,
@@ -84,6 +90,7 @@ impl Engine {
         let healthy = Arc::new(AtomicBool::new(true));
         let overloaded = Arc::new(AtomicBool::new(false));
         let frozen = CancellationToken::new();
+        let pages = Arc::new(Mutex::new(BTreeMap::from([("/server_info", None), ("/is_sleeping", None)])));
         let (to_test, asked) = mpsc::channel(64);
         let (for_models, asked_for_models) = mpsc::channel(64);
         tokio::spawn(stop.clone().run_until_cancelled_owned(serve(
@@ -91,14 +98,20 @@ impl Engine {
             tls,
             [to_test, for_models],
             [&healthy, &overloaded].map(Arc::clone),
+            Arc::clone(&pages),
             frozen.clone(),
             stop.clone(),
         )));
-        Self { addr, healthy, overloaded, frozen, asked, asked_for_models, stop }
+        Self { addr, healthy, overloaded, frozen, pages, asked, asked_for_models, stop }
     }
 
     pub(crate) fn url(&self) -> String {
         format!("http://{}", self.addr)
+    }
+
+    /// Answers all further requests for a path with this text.
+    pub(crate) fn show(&self, path: &'static str, text: &str) {
+        self.pages.lock().insert(path, Some(text.to_owned()));
     }
 
     /// The next request, except for those to `/v1/models`.
@@ -198,6 +211,7 @@ async fn serve(
     tls: Option<TlsAcceptor>,
     to_test: [mpsc::Sender<Asked>; 2],
     flags: [Arc<AtomicBool>; 2],
+    pages: Pages,
     frozen: CancellationToken,
     stop: CancellationToken,
 ) {
@@ -205,8 +219,11 @@ async fn serve(
         let (socket, _) = listener.accept().await.unwrap();
         let to_test = to_test.clone();
         let flags = flags.clone();
+        let pages = Arc::clone(&pages);
         let frozen = frozen.clone();
-        let service = service_fn(move |request| answer(request, to_test.clone(), flags.clone(), frozen.clone()));
+        let service = service_fn(move |request| {
+            answer(request, to_test.clone(), flags.clone(), Arc::clone(&pages), frozen.clone())
+        });
         let tls = tls.clone();
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             let stream = match tls {
@@ -223,8 +240,15 @@ async fn answer(
     request: Request<Incoming>,
     [to_test, for_models]: [mpsc::Sender<Asked>; 2],
     [healthy, overloaded]: [Arc<AtomicBool>; 2],
+    pages: Pages,
     frozen: CancellationToken,
 ) -> Result<EngineResponse, std::io::Error> {
+    let page = pages.lock().get(request.uri().path()).cloned();
+    if let Some(page) = page {
+        let status = if page.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
+        let body = Full::from(page.unwrap_or_default()).map_err(|never: Infallible| match never {});
+        return Ok(Response::builder().status(status).body(UnsyncBoxBody::new(body)).unwrap());
+    }
     if request.uri().path() == "/health" {
         if frozen.is_cancelled() {
             std::future::pending::<()>().await;

@@ -298,7 +298,7 @@ fn impatient(config: &mut Config) {
 /// The engine is frozen with open connections, so that requests to it would not end by themselves for minutes. It may
 /// also be busy with this request for longer than any engine should be, and the next one would be, too.
 #[tokio::test]
-async fn a_request_after_which_an_engine_hangs_is_sent_to_no_other() {
+async fn a_request_after_which_an_engine_hangs_is_not_sent_to_the_last_one() {
     let mut hangs = Engine::start().await;
     let mut well = Engine::start().await;
     let cluster = Cluster::of(&[&hangs, &well], impatient).await;
@@ -315,6 +315,54 @@ async fn a_request_after_which_an_engine_hangs_is_sent_to_no_other() {
     let answering = cluster.posting(CHAT, &chat("hello", true));
     well.asked().await.answer_json("{}");
     assert_eq!(endpoint(&answering.await.unwrap()), "e1");
+}
+
+#[tokio::test]
+async fn the_requests_of_an_engine_that_hangs_get_one_more_try_in_half_of_the_others() {
+    let mut hangs = Engine::start().await;
+    let mut second = Engine::start().await;
+    let mut spared = Engine::start().await;
+    let cluster = Cluster::of(&[&hangs, &second, &spared], impatient).await;
+    let mut waiting = Vec::new();
+    for _ in 0..3 {
+        waiting.push((cluster.posting(CHAT, &chat("hello", true)), hangs.asked().await));
+        for other in [&mut second, &mut spared] {
+            let answering = cluster.posting(CHAT, &chat("hello", true));
+            other.asked().await.answer_json("{}");
+            answering.await.unwrap();
+        }
+    }
+    hangs.freeze();
+    for _ in &waiting {
+        second.asked().await.answer_json("{}");
+    }
+    for (answering, _asked) in waiting {
+        assert_eq!(endpoint(&answering.await.unwrap()), "e1");
+    }
+    assert!(spared.is_idle());
+}
+
+#[tokio::test]
+async fn a_request_after_which_two_engines_hang_reaches_no_third_even_if_it_is_repeated() {
+    let mut first = Engine::start().await;
+    let mut second = Engine::start().await;
+    let mut third = Engine::start().await;
+    let cluster = Cluster::of(&[&first, &second, &third], impatient).await;
+    let answering = cluster.posting(CHAT, &chat("poison", true));
+    let _at_first = first.asked().await;
+    first.freeze();
+    let _at_second = second.asked().await;
+    second.freeze();
+    let answer = answering.await.unwrap();
+    let repeated = cluster.post(CHAT, &chat("poison", true)).await;
+    for answer in [answer, repeated] {
+        assert_eq!(answer.status(), StatusCode::BAD_GATEWAY);
+        assert_eq!(answer.headers()["x-should-retry"], "false");
+    }
+    assert!(third.is_idle());
+    let answering = cluster.posting(CHAT, &chat("hello", true));
+    third.asked().await.answer_json("{}");
+    assert_eq!(answering.await.unwrap().status(), StatusCode::OK);
 }
 
 #[tokio::test]

@@ -378,7 +378,7 @@ async fn an_engine_without_support_for_salts_gets_none() {
     }
 }
 
-/// SGLang ignores the salt on all paths except three, without an error.
+/// SGLang 0.5.23 ignores the salt on all paths except three, without an error.
 #[tokio::test]
 async fn tenants_are_refused_on_paths_where_the_engine_ignores_salts() {
     let mut sglang = Engine::start().await;
@@ -410,6 +410,32 @@ async fn tenants_are_refused_on_paths_where_the_engine_ignores_salts() {
         vllm.asked().await.answer_json("{}");
         assert_eq!(endpoint(&answering.await.unwrap()), "e1");
     }
+}
+
+#[tokio::test]
+async fn tenants_reach_anthropics_api_only_at_those_sglangs_that_take_a_salt_there() {
+    let mut old = Engine::start().await;
+    let mut new = Engine::start().await;
+    old.show("/server_info", r#"{"version": "0.5.23"}"#);
+    new.show("/server_info", r#"{"version": "1.0.1", "frontend": "python"}"#);
+    let keyed = Keyed::of(&[&old, &new], |config| config.policy = Policy::RoundRobin).await;
+    keyed.learns_program(&mut new, "sglang").await;
+    old.show("/v1/models", r#"{"data": [{"id": "sim-8b", "owned_by": "sglang"}, {"id": "only-old"}]}"#);
+    until(async || keyed.cluster.admin("/state").await.contains("only-old")).await;
+    let body = chat("hello", false);
+    for _ in 0..4 {
+        let answering = keyed.cluster.sending(keyed.request("ci", "/v1/messages", &body));
+        let asked = new.asked().await;
+        assert_eq!(salt_of(&asked), salt("acme"));
+        asked.answer_json("{}");
+        assert_eq!(answering.await.unwrap().status(), StatusCode::OK);
+    }
+    let at_old = body.replace("sim-8b", "only-old");
+    for (path, body) in [("/v1/messages", &at_old), ("/api/chat", &body), ("/cohere/v2/chat", &body)] {
+        let refused = keyed.cluster.sending(keyed.request("ci", path, body)).await.unwrap();
+        assert!(text(refused).await.contains("do not isolate tenants on this path"), "{path}");
+    }
+    assert!(old.is_idle() && new.is_idle());
 }
 
 /// vLLM has a `cache_salt` on the first of these paths, and none on the second.

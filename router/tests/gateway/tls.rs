@@ -46,6 +46,19 @@ impl Authority {
         Self { folder }
     }
 
+    /// A CA whose own certificate is the one for 127.0.0.1, as `openssl req -x509` makes it.
+    fn self_signed() -> Self {
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().unwrap();
+        let cert = params.self_signed(&key).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        for (name, pem) in [("ca.crt", cert.pem()), ("cert.pem", cert.pem()), ("key.pem", key.serialize_pem())] {
+            std::fs::write(folder.path().join(name), pem).unwrap();
+        }
+        Self { folder }
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
@@ -176,6 +189,24 @@ async fn engines_are_used_if_both_certificates_are_valid() {
         engine.asked().await.answer_json("{}");
         assert_eq!(endpoint(&answering.await.unwrap()), "e0");
     }
+}
+
+#[tokio::test]
+async fn an_engine_may_show_the_very_certificate_that_is_trusted() {
+    let trusted = Authority::self_signed();
+    let mut engine = Engine::start_tls(trusted.server(None)).await;
+    let impostor = Engine::start_tls(Authority::self_signed().server(None)).await;
+    let cluster = Cluster::of(&[&engine, &impostor], |config| {
+        for endpoint in &mut config.endpoints {
+            endpoint.url = endpoint.url.replace("http://", "https://");
+        }
+        config.engine_tls = Some(EngineTlsConfig { ca: trusted.path("ca.crt"), cert: None, key: None, name: None });
+    })
+    .await;
+    cluster.metric("weft_router_endpoints{state=\"out\"} 1").await;
+    let answering = cluster.posting(CHAT, &chat("hello", false));
+    engine.asked().await.answer_json("{}");
+    assert_eq!(endpoint(&answering.await.unwrap()), "e0");
 }
 
 /// Anyone with a node's certificate can register endpoints at any address.

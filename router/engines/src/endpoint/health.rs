@@ -7,7 +7,7 @@
 //! | **failed**: 500, 502 or 504, or the connection broke before the answer began | goes to one more. If that fails, too, the request is to blame | is out if the next probe fails; or for a second, if it failed five requests in a row and others serve all of its models, and twice as long each further time |
 //! | **not reached** | goes to others | is out until it passes a probe |
 //! | **late**: whoever waited for the answer gave up | is over | others are preferred for 5 s, if several requests waited at once, and other endpoints sent something meanwhile while this one sent nothing; twice as long each further time |
-//! | **fell silent** | fails, since it may be to blame; if it came later, it goes to one more | is out until it passes a probe |
+//! | **fell silent** | goes to one more; if it may be to blame, only while others are left (`gateway/suspects.rs`) | is out until it passes a probe |
 //!
 //! | result of a probe | the endpoint |
 //! |---|---|
@@ -15,6 +15,7 @@
 //! | **none** for several probes, and no part of any answer either | hangs (`silence.rs`): it is out, and loses its requests |
 //! | **refused** | is out, but keeps its requests: it may drain |
 //! | **an error**, or the connection broke | as if refused, if several probes in a row fail or a request failed before |
+//! | **passed**, but it sleeps (`sleep.rs`) | gets no requests, and loses those whose answers have not begun |
 //!
 //! `gateway/attempt.rs` has the part about the request.
 
@@ -39,12 +40,30 @@ pub enum State {
     Late,
     /// It fails requests, but still gets them, since no other endpoint serves one of its models.
     Failing,
+    /// It was put to sleep, and gets no requests.
+    Asleep,
     /// It has not listed its models yet.
     Unheard,
     /// It fails probes or requests, and gets no requests.
     Out,
     /// An operator has paused it, so it gets no requests.
     Paused,
+}
+
+/// Whether an engine sleeps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Sleep {
+    /// It was not asked yet.
+    #[default]
+    Unknown,
+    /// It cannot sleep.
+    Never,
+    /// It runs requests.
+    Awake,
+    /// It queues requests for a short time, such as while its weights are updated: others are preferred.
+    SchedulerPaused,
+    /// It has given up its memory, and gets no requests.
+    Asleep,
 }
 
 /// What a probe found.
@@ -81,6 +100,7 @@ pub enum Change {
 #[derive(Debug, Default)]
 pub(super) struct Health {
     out: bool,
+    sleep: Sleep,
     /// Whether the endpoint has ever answered a probe with 2xx.
     has_probe_path: bool,
     /// Failed probes in a row.
@@ -119,6 +139,15 @@ impl Health {
         (self.given_up, self.waited) = (None, Duration::ZERO);
     }
 
+    fn serves(&self) -> bool {
+        !self.out && self.sleep != Sleep::Asleep
+    }
+
+    /// Whether requests are likely to wait there for no reason that the policy knows.
+    fn is_held_up(&self, now: Instant) -> bool {
+        self.sleep == Sleep::SchedulerPaused || self.is_overdue(now)
+    }
+
     /// Whether the answer to a probe is overdue, and nothing else has come.
     fn is_overdue(&self, now: Instant) -> bool {
         self.silence.is_overdue(now, self.last_response)
@@ -127,8 +156,8 @@ impl Health {
 
 impl State {
     /// All states, in the order in which they are declared.
-    pub const ALL: [Self; 7] =
-        [Self::Healthy, Self::Full, Self::Late, Self::Failing, Self::Unheard, Self::Out, Self::Paused];
+    pub const ALL: [Self; 8] =
+        [Self::Healthy, Self::Full, Self::Late, Self::Failing, Self::Asleep, Self::Unheard, Self::Out, Self::Paused];
 
     /// Name in metrics and in the router's state.
     pub const fn as_str(self) -> &'static str {
@@ -137,6 +166,7 @@ impl State {
             Self::Full => "full",
             Self::Late => "late",
             Self::Failing => "failing",
+            Self::Asleep => "asleep",
             Self::Unheard => "unheard",
             Self::Out => "out",
             Self::Paused => "paused",
@@ -167,9 +197,11 @@ impl Endpoint {
             State::Paused
         } else if health.out {
             State::Out
+        } else if health.sleep == Sleep::Asleep {
+            State::Asleep
         } else if health.errors >= Self::ERRORS_MAX {
             State::Failing
-        } else if is_before(health.late_until) || health.is_overdue(now) {
+        } else if is_before(health.late_until) || health.is_held_up(now) {
             State::Late
         } else if is_before(health.full_until) {
             State::Full
@@ -180,15 +212,15 @@ impl Endpoint {
 
     /// Whether the endpoint gets requests.
     pub fn serves(&self) -> bool {
-        !self.health.lock().out && !self.is_paused()
+        self.health.lock().serves() && !self.is_paused()
     }
 
     /// Time that is added to the endpoint's cost, so that others are preferred; `None`: it gets no requests.
     pub fn avoided(&self, now: Instant) -> Option<Duration> {
         let health = self.health.lock();
         let is_unable = health.full_until.max(health.late_until).is_some_and(|until| now < until);
-        let is_avoided = is_unable || health.is_overdue(now);
-        let serves = !health.out && !self.is_paused();
+        let is_avoided = is_unable || health.is_held_up(now);
+        let serves = health.serves() && !self.is_paused();
         // Not the remaining time: if many are full, the first of them to be full would get all requests.
         serves.then_some(if is_avoided { Self::AVOIDED_FOR } else { Duration::ZERO })
     }
@@ -366,7 +398,19 @@ impl Endpoint {
         if goes || has_failed { self.put_out(&mut health) } else { Change::None }
     }
 
-    /// Resolves when the endpoint hangs, so that requests that wait for a first byte can stop waiting. Returns whether
+    /// Whether it sleeps.
+    pub fn sleep(&self) -> Sleep {
+        self.health.lock().sleep
+    }
+
+    pub(crate) fn set_sleep(&self, sleep: Sleep) {
+        self.health.lock().sleep = sleep;
+        if sleep == Sleep::Asleep {
+            self.silent.notify_waiters();
+        }
+    }
+
+    /// Resolves when the endpoint hangs or sleeps, so that requests that wait for a first byte can stop waiting. Returns whether
     /// a request that has waited since this was called may be to blame.
     pub(crate) async fn until_it_hangs(&self) -> bool {
         let sent = Instant::now();
@@ -388,6 +432,9 @@ impl Endpoint {
         // What was learnt while it was out may concern the process before a restart.
         self.forget();
         health.out = false;
+        if health.sleep == Sleep::Never {
+            health.sleep = Sleep::Unknown;
+        }
         // It may have been restarted, and work again. One more error puts it out again.
         health.errors = health.errors.min(Self::ERRORS_MAX - 1);
         (health.full_until, health.late_until, health.late_times) = (None, None, 0);

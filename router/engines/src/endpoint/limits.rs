@@ -5,13 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use weft_policy::{Gauges, Places};
 
-/// The size of an engine's KV memory, and its number of places.
+/// The size of an engine's KV memory, its number of places, and its context length.
 #[derive(Debug)]
 pub struct Limits {
     /// 0: it does not say so; [`Limits::UNREAD`]: it was not asked yet.
     memory_tokens: AtomicU64,
     /// 0: unknown.
     places: AtomicU32,
+    /// 0: unknown.
+    context_tokens: AtomicU64,
     /// That of `shown`, for requests to read without a lock.
     most_running: AtomicU32,
     /// What its gauges have shown; `None`: it has none that are of use.
@@ -30,6 +32,16 @@ impl Limits {
     /// Requests that it runs at most at the same time; `None` if that is unknown.
     pub fn places(&self) -> Option<u32> {
         Some(self.places.load(Ordering::Relaxed)).filter(|places| *places > 0)
+    }
+
+    /// Most tokens of a prompt and its response together; `None` if that is unknown.
+    pub fn context_tokens(&self) -> Option<u64> {
+        Some(self.context_tokens.load(Ordering::Relaxed)).filter(|tokens| *tokens > 0)
+    }
+
+    /// Records the context length that the engine lists with its models.
+    pub(crate) fn set_context(&self, tokens: Option<u64>) {
+        self.context_tokens.store(tokens.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Most requests that its gauges have shown to run at the same time; 0 if these were never read.
@@ -94,6 +106,7 @@ impl Default for Limits {
         Self {
             memory_tokens: Self::UNREAD.into(),
             places: 0.into(),
+            context_tokens: 0.into(),
             most_running: 0.into(),
             shown: Mutex::new(Some(Places::default())),
             is_wanted: false.into(),

@@ -1,6 +1,7 @@
 //! Asks engines at `/v1/models` which models they serve, and which program they are; and elsewhere, what they have
 //! room for.
 
+use std::mem::replace;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,13 +73,40 @@ async fn list(upstream: &Upstream, endpoint: &Arc<Endpoint>) -> ModelList {
     }
     let body = Limited::new(answer.into_body(), BYTES_MAX).collect().await.map_err(|error| error.to_string())?;
     let List { data } = serde_json::from_slice(&body.to_bytes()).map_err(|error| error.to_string())?;
-    // Optional members may have another form than vLLM's: that is no reason to send the engine no requests.
-    let card = |model: &Value| {
-        let text = |name: &str| model[name].as_str().map(str::to_owned);
-        let max_model_len = model["max_model_len"].as_u64();
-        Some(ModelCard { id: text("id")?, root: text("root"), parent: text("parent"), max_model_len })
-    };
     let program = Program::of(data.iter().find_map(|model| model["owned_by"].as_str()).unwrap_or_default());
-    let cards: Option<Vec<_>> = data.iter().map(card).collect();
+    let cards: Option<Vec<_>> = data.iter().map(|model| card(model, program, data.len())).collect();
     Ok((cards.ok_or_else(|| "a model in its list has no `id`".to_owned())?, program))
+}
+
+/// Reads an entry in a program's list of so many models. Optional members may have another form than vLLM's: that is no
+/// reason to send the engine no requests.
+fn card(model: &Value, program: Program, models: usize) -> Option<ModelCard> {
+    let text = |name: &str| model[name].as_str().map(str::to_owned);
+    let max_model_len = model["max_model_len"].as_u64().or_else(|| model["meta"]["n_ctx"].as_u64());
+    let mut card = ModelCard {
+        id: text("id")?,
+        root: text("root"),
+        parent: text("parent"),
+        max_model_len,
+        ..ModelCard::default()
+    };
+    match (program, &card.parent) {
+        // SGLang answers the name that it lists for an adapter with the base model (`_resolve_lora_path` in
+        // `entrypoints/openai/serving_base.py`).
+        (Program::Sglang(_), Some(parent)) => {
+            let qualified = format!("{parent}:{}", card.id);
+            card.other_names.push(replace(&mut card.id, qualified));
+        }
+        (Program::Sglang(_), None) => card.takes_any_name = true,
+        (Program::LlamaCpp, _) => {
+            let aliases = model["aliases"].as_array().into_iter().flatten();
+            card.other_names.extend(aliases.filter_map(Value::as_str).map(str::to_owned));
+            // With several models, it goes by their names.
+            card.takes_any_name = models == 1;
+        }
+        // Ollama adds this tag to a name without one.
+        (Program::Other, _) => card.other_names.extend(card.id.strip_suffix(":latest").map(str::to_owned)),
+        (Program::Vllm, _) => {}
+    }
+    Some(card)
 }

@@ -2,7 +2,7 @@
 //!
 //! - vLLM (0.32 to 0.35) says the size of its KV memory in the labels of `vllm:cache_config_info` at `/metrics`, in a line
 //!   for each data-parallel rank. Its places [follow from its gauges](weft_policy::Places) there.
-//! - SGLang (0.5.23) says both at `/server_info`, for a single rank.
+//! - SGLang (0.5.23, 1.0.1) says both at `/server_info`, for a single rank.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Limited};
 use serde_json::Value;
 use weft_policy::Gauges;
 
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, Sleep};
 use crate::upstream::Upstream;
 
 /// Reads and records what an engine says of its limits, unless that is known. Without any answer, it is to be asked again.
@@ -22,6 +22,10 @@ pub(super) async fn read(upstream: &Upstream, endpoint: &Arc<Endpoint>) {
         return;
     }
     let metrics = text(upstream, endpoint, "/metrics").await;
+    // An engine whose models are configured is not asked which program it is: this shows that it may sleep.
+    if endpoint.sleep() == Sleep::Unknown && metrics.as_ref().is_some_and(|metrics| is_awake(metrics, None).is_some()) {
+        endpoint.set_sleep(Sleep::Awake);
+    }
     if let Some(tokens) = metrics.as_ref().and_then(|metrics| of_vllm(metrics, endpoint.data_rank())) {
         return limits.set_memory(tokens);
     }
@@ -45,7 +49,7 @@ pub(super) async fn read_more(upstream: &Upstream, endpoint: &Arc<Endpoint>) {
 }
 
 /// What the engine answers, empty if it refuses to; `None`: no answer, or none for now.
-pub(super) async fn text(upstream: &Upstream, endpoint: &Arc<Endpoint>, path: &'static str) -> Option<String> {
+pub(crate) async fn text(upstream: &Upstream, endpoint: &Arc<Endpoint>, path: &'static str) -> Option<String> {
     /// A vLLM with all its histograms has some 100 kB of metrics, and more with many adapters.
     const BYTES_MAX: usize = 4 << 20;
     let answer = upstream.get(endpoint, &PathAndQuery::from_static(path), &HeaderMap::new()).await.ok()?;
@@ -84,6 +88,13 @@ fn gauges_of_vllm(metrics: &str, rank: Option<&str>) -> Option<Gauges> {
     })
 }
 
+/// Whether a data-parallel rank is awake, or all of them, according to vLLM's metrics; `None`: they do not say.
+pub(crate) fn is_awake(metrics: &str, rank: Option<&str>) -> Option<bool> {
+    let lines = series(metrics, "vllm:engine_sleep_state", rank);
+    let awake = lines.filter(|line| label(line, "sleep_state") == Some("awake"));
+    awake.filter_map(|line| Some(line.rsplit(' ').next()?.parse::<f64>().ok()? > 0.0)).min()
+}
+
 /// The lines of a metric: those of a data-parallel rank, or all.
 fn series<'m>(metrics: &'m str, name: &'m str, rank: Option<&'m str>) -> impl Iterator<Item = &'m str> {
     let has_name = move |line: &&str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' ']));
@@ -100,7 +111,9 @@ fn label<'l>(line: &'l str, name: &str) -> Option<&'l str> {
 /// Tokens of memory and places of a data-parallel rank, or of all of them, according to SGLang's server info.
 fn of_sglang(info: &str, rank: Option<&str>) -> [Option<u64>; 2] {
     let info: Value = serde_json::from_str(info).unwrap_or_default();
-    let ranks = if rank.is_some() { 1 } else { info["dp_size"].as_u64().unwrap_or(1) };
+    // Replicas, and groups of data-parallel attention: `num_dp_ranks_of` in `srt/runtime_context.py`.
+    let [replicas, groups] = ["dp_size", "attn_dp_size"].map(|size| info[size].as_u64().unwrap_or(1));
+    let ranks = if rank.is_some() { 1 } else { replicas.saturating_mul(groups) };
     let limits = [&info["max_total_num_tokens"], &info["internal_states"][0]["effective_max_running_requests_per_dp"]];
     limits.map(|limit| Some(limit.as_u64()?.saturating_mul(ranks)))
 }
@@ -149,6 +162,9 @@ mod tests {
             "internal_states": [{"effective_max_running_requests_per_dp": 48}]}"#;
         assert_eq!(of_sglang(info, None), [Some(10_000), Some(96)]);
         assert_eq!(of_sglang(info, Some("1")), [Some(5000), Some(48)]);
+        let attention = info.replace(r#""dp_size": 2"#, r#""dp_size": 1, "attn_dp_size": 8"#);
+        assert_eq!(of_sglang(&attention, None), [Some(40_000), Some(384)]);
+        assert_eq!(of_sglang(&attention, Some("1")), [Some(5000), Some(48)]);
         assert_eq!(["", "{}", "[]"].map(|info| of_sglang(info, None)), [[None; 2]; 3]);
     }
 }

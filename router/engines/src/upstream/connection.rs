@@ -58,6 +58,9 @@ pub enum NoAnswer {
     /// The endpoint fell silent after it got the request, which may be to blame, or may only take long.
     #[error("it has sent nothing since it got this request, and answers no probes")]
     FellSilent,
+    /// The endpoint was put to sleep, and would answer only when it is woken.
+    #[error("it sleeps")]
+    Asleep,
     /// The first byte of an answer did not come in time.
     #[error("no answer within {within:?}")]
     Late {

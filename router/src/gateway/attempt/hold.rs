@@ -14,6 +14,7 @@ use weft_policy::{Beginning, Hold, Line, LinePlace, Waited};
 
 use super::{Gateway, Routing};
 use crate::exchange::Exchange;
+use crate::gateway::context_length::fitting;
 use crate::gateway::salts::isolating;
 use crate::metrics::Counted;
 use crate::refusal::Refusal;
@@ -96,7 +97,7 @@ impl Gateway {
             all_isolate && model.keys == routing.model.keys
         });
         if let Some(model) = model {
-            routing.model = Arc::clone(model);
+            routing.model = fitting(Arc::clone(model), &routing.prompt);
         }
         self.prompts.look_again(&mut routing.prompt);
     }
