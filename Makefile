@@ -34,7 +34,7 @@ TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
 # Folder in which `make verify` installs ruff and mypy, and the Python code that they check, from connectors/.
 LINTERS ?= target/linters
-LINTED = . ../tests/engines ../tests/models ../tests/versions
+LINTED = . ../tests/engines ../tests/llama-cpp ../tests/models ../tests/versions
 
 # Runs `make gpu` on a CPU, with a stand-in for the driver and a small model, once `versions-tools` is done.
 TEST_GPU = mkdir -p target/gpu/driver && ln -sf $(abspath $(BUILT))/debug/libweft_gpu_driver.so target/gpu/driver/libcuda.so.1 && \
@@ -186,6 +186,14 @@ objects: setup ## test the object tier with a real S3 server, SeaweedFS (needs i
 	@command -v curl >/dev/null || $(call install,curl)
 	PATH=$(if $(PROGRAMS),$(abspath $(PROGRAMS)):)$$PATH tests/cluster/seaweedfs.sh \
 		$(CARGO) test --locked -p weft-cluster-tests --test cluster nodes_share_a_bucket -- --ignored
+
+.PHONY: llama
+llama: setup ## test a router in front of real llama.cpp servers (needs llama-server; PROGRAMS=folder)
+	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)
+	@[ -d target/llama/venv ] || python3 -m venv target/llama/venv
+	@target/llama/venv/bin/pip install --quiet --disable-pip-version-check -r tests/llama-cpp/requirements.txt
+	$(WEFT_FOR_TESTS)
+	PATH=$(if $(PROGRAMS),$(abspath $(PROGRAMS)):)$$PATH WEFT=$(BUILT)/debug/weft target/llama/venv/bin/pytest -q -p no:cacheprovider tests/llama-cpp
 
 console: setup ## test the router's web console in a headless Chromium (screenshots in target/console)
 	@command -v chromium >/dev/null && command -v npm >/dev/null || $(call install,chromium fonts-dejavu-core $$(command -v npm >/dev/null || echo npm))
