@@ -1,11 +1,15 @@
 //! The body of a request: it is refused, or passed on with the caller's salt instead of any other. For any JSON parser,
-//! nothing else may change.
+//! nothing else may change. As a form, it may name a model.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use serde_json::{Map, Value};
 
 fuzz_target!(|body: &[u8]| {
+    let form = [b"--b\r\nContent-Disposition: form-data; name=", body, b"\r\n--b--"].concat();
+    for form in [body, &form] {
+        assert!(weft_router::testing::model_of_form(form).is_none_or(|model| model.len() < form.len()));
+    }
     let Some(salted) = weft_router::testing::salted(body, "the caller's") else { return };
     let Ok(mut before) = serde_json::from_slice::<Map<String, Value>>(body) else { return };
     let mut after: Map<String, Value> = serde_json::from_slice(&salted).expect("JSON stays JSON");

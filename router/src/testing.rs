@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use http::StatusCode;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use tokio::runtime::{Builder, Runtime};
 use weft_engines::salt_mask::Mask;
 use weft_engines::upstream;
+use weft_prompts::prompt::Surface;
 use weft_prompts::scan::Scan;
 
 use crate::config::Config;
@@ -20,6 +22,13 @@ pub fn salted(body: &[u8], salt: &str) -> Option<Bytes> {
     let scan = Scan::parse(body).ok()?;
     let salted = scan.salted(&Bytes::copy_from_slice(body), Some(salt));
     Some(salted.read().copy_to_bytes(salted.bytes()))
+}
+
+/// The model that a form names.
+#[must_use]
+pub fn model_of_form(body: &[u8]) -> Option<String> {
+    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("multipart/form-data"))]);
+    Some(Scan::of(Surface::Other, &headers, body).ok()?.model?.into_owned())
 }
 
 /// The engine's counts in an answer that comes in these pieces: tokens of the prompt, and those that it did not
