@@ -2,14 +2,15 @@
 //!
 //! The first engine of a contract creates its arena. The arena stays when the last engine leaves, so that an engine
 //! which comes back finds its blocks. It is given up when its memory is needed for another contract (idle arenas first,
-//! see `division.rs`), when its contract can get much more (see `growth.rs`), or when an engine of the same model comes
+//! see `division.rs`), when it is far from its part by use (see `balance.rs`), or when an engine of the same model comes
 //! with blocks of another size. It is then given up as a whole: engines register a whole arena with their GPUs, so the
 //! next one has to be complete, too. Engines keep the memory of their arena when this daemon ends, and hand it to the
 //! next one.
 
+mod balance;
 mod division;
-mod growth;
 mod memory;
+mod remains;
 mod scrub;
 mod turnover;
 
@@ -20,7 +21,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -32,9 +33,10 @@ use weft_store::{
 };
 use weft_types::{BlockHash, ByteSize, Checksum, Contract, ContractConflict, Tier, codec};
 
+pub(crate) use self::balance::balance;
 use self::division::{Allotment, Division};
-pub(crate) use self::growth::grow;
 use self::memory::populate;
+use self::remains::Remains;
 pub(crate) use self::scrub::scrub;
 pub(crate) use self::turnover::tick;
 
@@ -74,9 +76,9 @@ pub(crate) struct Arenas {
     offering: bool,
     /// Notified when slots of any arena become ready.
     populated: watch::Sender<()>,
-    /// Held while blocks are moved from here to disk, from choosing them until they are written, or rewritten on disk.
-    /// While another task holds it, no blocks are on their way. If the device hangs, it stays locked.
-    pub(crate) descent: Mutex<()>,
+    /// Read while blocks are moved from here to a drive, from choosing them until they are written, or rewritten there.
+    /// While a task holds it for writing, no blocks are on their way. If a device hangs, it stays locked.
+    pub(crate) descent: RwLock<()>,
     /// Blocks that were found to be damaged since the start.
     damaged: AtomicU64,
     /// Arenas that were given up to divide their memory.
@@ -85,6 +87,8 @@ pub(crate) struct Arenas {
     /// attach to existing arenas.
     making: Mutex<Division>,
     inner: Mutex<Inner>,
+    /// Arenas that were given up, and whose blocks are on their way out.
+    remains: Mutex<Vec<Arc<Remains>>>,
 }
 
 struct Inner {
@@ -178,11 +182,12 @@ impl Arenas {
             changed,
             offering,
             populated: watch::Sender::new(()),
-            descent: Mutex::default(),
+            descent: RwLock::default(),
             damaged: AtomicU64::new(0),
             divided: AtomicU64::new(0),
             making: Mutex::default(),
             inner: Mutex::new(inner),
+            remains: Mutex::default(),
         })
     }
 
@@ -250,6 +255,7 @@ impl Arenas {
             drop(inner);
             tracing::info!(contract = %contract.id(), "removed an arena that the attaching engine cannot use");
             (self.changed)();
+            useless.clear(|_| false);
             division.add_leaving(useless);
             return Ok(None);
         }
@@ -305,7 +311,7 @@ impl Arenas {
     /// Adds an arena to the list, with one lease.
     fn enlist(self: &Arc<Self>, arena: Arc<Arena>, bytes: u64, is_divisible: bool) -> ArenaLease {
         let given_up = CancellationToken::new();
-        let barren = populate(&arena, self.populated.clone(), given_up.clone());
+        let barren = Arc::<AtomicBool>::default();
         let mut inner = self.inner.lock();
         loop {
             let leased = Arc::clone(&inner.leased);
@@ -325,12 +331,14 @@ impl Arenas {
             contract: arena.contract().clone(),
             leases: 1,
             since: Instant::now(),
-            barren,
+            barren: Arc::clone(&barren),
             bytes,
             is_divisible,
             given_up: given_up.clone(),
         });
         drop(inner);
+        // Only now, since blocks that move in have to be found by a clear, and to count for their tenants.
+        populate(self, &arena, given_up.clone(), barren);
         // Blocks that were in it before could not be reported until now.
         (self.changed)();
         ArenaLease { arenas: Arc::clone(self), arena, given_up }
@@ -399,12 +407,21 @@ impl Arenas {
         self.inner.lock().arenas.iter().map(|entry| Arc::clone(&entry.arena)).collect()
     }
 
+    /// Every arena that may offer blocks to the tier below: also those that were given up.
+    pub(crate) fn offering(&self) -> Vec<Arc<Arena>> {
+        [self.all(), self.former()].concat()
+    }
+
+    fn former(&self) -> Vec<Arc<Arena>> {
+        self.remains.lock().iter().map(|remains| Arc::clone(remains.arena())).collect()
+    }
+
     /// Arenas whose memory goes when this process ends, since no engine keeps it. Those that are in use come first.
     pub(crate) fn ending(&self) -> Vec<Arc<Arena>> {
         let inner = self.inner.lock();
         let mut ending: Vec<_> = inner.arenas.iter().filter(|entry| entry.leases == 0 || !entry.is_divisible).collect();
         ending.sort_by_key(|entry| entry.leases == 0);
-        ending.into_iter().map(|entry| Arc::clone(&entry.arena)).collect()
+        ending.into_iter().map(|entry| Arc::clone(&entry.arena)).chain(self.former()).collect()
     }
 
     /// Blocks evicted since the start, including those of arenas that were given up.
@@ -419,10 +436,15 @@ impl Arenas {
     }
 
     /// Every arena, to clear blocks from. From now on, memory that engines kept from an earlier daemon is no longer
-    /// taken over.
+    /// taken over. Arenas that were given up lose all their blocks.
     pub(crate) fn begin_clear(&self) -> Vec<Arc<Arena>> {
         // Waits for a caller that is taking over such memory.
-        let _making = self.making.lock();
+        let division = self.making.lock();
+        division.clear();
+        let former = self.remains.lock().clone();
+        for remains in former {
+            remains.clear();
+        }
         self.inner.lock().cleared = true;
         self.all()
     }

@@ -41,9 +41,9 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(10);
 const TOO_SLOW: &str = "the blocks are dropped, but this is not completely recorded on the node's disk yet, so some \
                         would return after a restart: run the command again, which waits for the rest";
 
-/// Why a restart may bring blocks back, for operators: the disk tier is not open.
-const NOT_OPEN: &str = "the blocks are dropped, except for those on this node's disk, which is still being opened or \
-                        has failed: they would return after a restart. Run the command again once the disk is in use, \
+/// Why a restart may bring blocks back, for operators: a drive is not open.
+const NOT_OPEN: &str = "the blocks are dropped, except for those on a drive of this node that is still being opened or \
+                        has failed: they would return after a restart. Run the command again once the drive is in use, \
                         or empty its folder before the next start";
 
 // Procedures 60 to 79 are the node's.
@@ -156,7 +156,7 @@ pub(crate) fn drop_blocks(tiers: &Tiers, pinned: &LeasedKeys, request: &ClearReq
         is_leased
     };
 
-    let descent = tiers.arenas.descent.try_lock_until(until);
+    let descent = tiers.arenas.descent.try_write_until(until);
     let is_alone = descent.is_some();
     if !is_alone {
         tracing::warn!("the disk tier did not finish in time: blocks that it is writing may remain");
@@ -165,7 +165,7 @@ pub(crate) fn drop_blocks(tiers: &Tiers, pinned: &LeasedKeys, request: &ClearReq
     let packs = tiers.objects.as_ref().map(|objects| objects.hide(&contracts, wanted.as_ref())).unwrap_or_default();
     let tier = tiers.disk_tier();
     let mut removed = 0;
-    if let Some(tier) = &tier {
+    for tier in tier.iter().flat_map(|drives| drives.each()) {
         removed += tier.clear(|block, contract| is_asked(contract) && is_wanted(block), &mut keep).removed;
     }
     let arenas = tiers.arenas.begin_clear();
@@ -176,7 +176,8 @@ pub(crate) fn drop_blocks(tiers: &Tiers, pinned: &LeasedKeys, request: &ClearReq
 
     let left = until.saturating_duration_since(Instant::now());
     let unsettled = match (&tiers.disk, &tier) {
-        (Some(disk), Some(tier)) => (!disk.settled(tier, left) || !is_alone).then_some(TOO_SLOW),
+        (Some(disk), Some(tier)) if !disk.settled(tier, left) || !is_alone => Some(TOO_SLOW),
+        (Some(disk), Some(tier)) => (tier.each().len() < disk.drives().len()).then_some(NOT_OPEN),
         (Some(_), None) => Some(NOT_OPEN),
         (None, _) => None,
     };

@@ -2,6 +2,7 @@
 
 mod disk;
 mod failures;
+mod limits;
 mod object;
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use weft_types::{Tier, when_asked};
 
 pub(crate) use self::disk::DiskWork;
 pub(crate) use self::failures::Failures;
+pub(crate) use self::limits::LimitsReached;
 pub(crate) use self::object::ObjectHoldings;
 use crate::attached_engines::AttachedEngines;
 use crate::metrics::{advance, saturating};
@@ -39,8 +41,8 @@ when_asked! {
         slots: IntGaugeVec("weft_node_host_slots"; "state"),
         /// Shared memory: used by arenas, or left.
         memory: IntGaugeVec("weft_node_memory_bytes"; "use"),
-        /// Arenas that were given up in use, because engines of another contract had no memory, or no longer needed
-        /// theirs. Their engines attached again, to smaller or larger ones.
+        /// Arenas that were given up in use, to divide the memory anew between contracts. Their engines attached again,
+        /// to smaller or larger ones.
         divided: IntCounter("weft_node_divided_arenas_total"),
         /// Blocks evicted from host memory to make room.
         evicted: IntCounter("weft_node_evicted_blocks_total"),

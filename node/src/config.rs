@@ -11,7 +11,7 @@ use weft_service::address::{self, Addresses};
 use weft_service::config::{IdentityFiles, duration};
 use weft_types::{BlockSize, ByteSize, EndpointId, NodeId};
 
-use crate::{ObjectConfig, RespConfig};
+use crate::{Folders, ObjectConfig, RespConfig};
 
 /// How a node daemon runs. Without `metadata` it works alone: its engines share its memory, and no blocks are fetched
 /// from other nodes.
@@ -54,9 +54,9 @@ pub struct Config {
     #[serde(default = "default_host_memory")]
     pub host_memory: ByteSize,
     /// Most shared memory for one contract, that is, for engines with the same model and block layout, at least 2MiB.
-    /// Default, and the most that is possible: all of `host_memory` that `resp` leaves. If engines of another contract
-    /// find no memory left, the node divides it: the contract with the most memory gets a smaller part, and its blocks
-    /// in host memory are lost once. To avoid that, set the part of each contract here.
+    /// Default, and the most that is possible: all of `host_memory` that `resp` leaves. If that is too little for all
+    /// contracts, the node divides it by use. For fixed parts, set the part of
+    /// each contract here.
     #[serde(default)]
     pub contract_memory: Option<ByteSize>,
     /// Bytes of host memory that are verified each second, to find blocks that were damaged after they were stored, by
@@ -137,23 +137,27 @@ pub struct DrainConfig {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DiskConfig {
-    /// Folder for the tier's files, for this node alone; it is created if it is missing. No default. A folder with the
-    /// tier of another node is refused. If its file system has no direct I/O (as tmpfs has none), blocks go through the
-    /// page cache and take memory twice.
-    pub path: PathBuf,
-    /// Disk space for the tier, all of which it takes as it fills; at least 16MiB. No default. If the file system has
-    /// less space, the tier stays smaller. The size may be changed later: the newest blocks are kept, as many as fit.
-    /// All blocks are lost if it grows beyond 16 times the first size (and 16GiB), or shrinks below a 64th of it. The
-    /// tier keeps at most 4,194,304 blocks, or one for each MiB if that is more: if blocks are small, such as short
-    /// values of `resp`, the oldest are evicted before the space is used up.
+    /// Folder for the tier's files, for this node alone; for several drives, a list with a folder on each, or a text with
+    /// commas between them. No default. A missing folder is created, and one with the tier of another node is refused. If
+    /// its file system has no direct I/O (as tmpfs has none), blocks go through the page cache and take memory twice.
+    pub path: Folders,
+    /// Disk space for the tier, of all drives together, all of which it takes as it fills. Each drive gets an equal part,
+    /// at least 16MiB. No default. If a file system has less space, the tier stays smaller there. The size may be changed
+    /// later: the newest blocks are kept, as many as fit. A drive loses all its blocks if its part grows beyond 16 times
+    /// the first one (and 16GiB), or shrinks below a 64th of it.
     pub size: ByteSize,
-    /// Rule for which blocks are written to disk. `seen_twice`: only blocks that were requested again after they were
-    /// stored, that were stored again after they had been evicted, or that are leased; when the node stops, also all
-    /// others for which the disk has unused space. `all`: also blocks that were never requested again, before they leave
-    /// host memory; if blocks are stored faster than the disk can write them, some are evicted unwritten, which
-    /// `weft_node_demotions_total` counts as `missed`. Default `seen_twice`, which wears flash less.
+    /// Rule for which blocks are written to a disk that is full; while it has unused space, it takes all that leave host
+    /// memory. `seen_twice`: only blocks that were requested again after they were stored, that were stored again after
+    /// they had been evicted, or that are leased. `all`: also blocks that were never requested again. If blocks are
+    /// stored faster than the disk can write them, some are evicted unwritten, which `weft_node_demotions_total` counts
+    /// as `missed`. Default `seen_twice`, which wears flash less.
     #[serde(default)]
     pub admission: DiskAdmission,
+    /// Most memory for the tier's index, which takes 64 bytes for each block; at least 1MiB. When it is full, the oldest
+    /// blocks make room, also at a start. Default: a 4,096th of `size`, which is enough for blocks of 256KiB, and more
+    /// for a disk below 1TiB; less if the node's memory limit does not leave that much.
+    #[serde(default)]
+    pub index_memory: Option<ByteSize>,
 }
 
 /// Source of the master key that blocks are encrypted with: one of the two. It is read once, at start.
@@ -286,6 +290,14 @@ fn default_drain_within() -> Duration {
 
 fn default_drain_bytes() -> ByteSize {
     ByteSize::from_mib(16 << 10)
+}
+
+impl DiskConfig {
+    /// A tier in these folders, with every default.
+    #[must_use]
+    pub fn new(path: impl Into<Folders>, size: ByteSize) -> Self {
+        Self { path: path.into(), size, admission: DiskAdmission::default(), index_memory: None }
+    }
 }
 
 impl Default for DrainConfig {

@@ -1,31 +1,35 @@
-//! The disk tier of a node: opened in the background, written by one thread, read by several.
+//! The disk tier of a node: a store on each drive, opened in the background, written by one thread, read by several.
 //!
 //! ```text
-//!   arenas ── used, leased, or about to be evicted ─► Demoter (a thread) ── admission ─► DiskTier
-//!   a load that misses host memory ─► Reads (a queue) ─► readers (threads) ── straight into a slot ─► arena
+//!   arenas ── used, leased, or about to be evicted ─► the Demoter (a thread) whose turn it is ── admission ─► its Drive
+//!   a load that misses host memory ─► Reads (a queue) of the block's Drive ─► readers (threads) ── into a slot ─► arena
 //! ```
 //!
 //! # Invariants
-//! - only these threads wait for the device: a load waits for a read as it does for a peer, until its deadline;
+//! - a block is on one drive at most, so that the drives' changes add up to those of one holder;
+//! - only a drive's threads wait for its device: a load waits for a read as it does for a peer, until its deadline;
 //! - a read that hangs costs the loads that wait for it their deadline, and then keeps only its slot: while it hangs,
-//!   no other read is started;
-//! - a write that hangs or fails keeps blocks from this tier only: until one succeeds, the arenas offer them to object
-//!   storage;
-//! - a device that fails repeatedly, or at start, is set aside: its blocks are reported as gone, and it is not used until
+//!   no other read of that drive is started;
+//! - a write that hangs or fails keeps blocks from that drive only: the others take them, or else object storage;
+//! - a drive that fails repeatedly, or at start, is set aside: its blocks are reported as gone, and it is not used until
 //!   the next start;
-//! - until the tier is open, it is reported as empty, and the node serves without it;
+//! - until the drives are open, the tier is reported as empty, and the node serves with those that are;
 //! - a node that is drained saves the blocks whose memory ends with it, within the time that its end has.
 
 mod demote;
+mod drive;
+mod open_drives;
 mod reads;
 mod save;
 mod start;
 #[cfg(test)]
 mod tests;
+mod wakeup;
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
@@ -35,89 +39,49 @@ use weft_store::disk::{DiskHeld, DiskStats, DiskTier};
 use weft_store::{Arena, LeasedKeys, TierChange};
 use weft_types::{BlockHash, ByteSize};
 
-pub(crate) use self::demote::{Demotes, Wakeup};
-use self::reads::Reads;
+pub(crate) use self::demote::Demotes;
+pub(crate) use self::drive::{Drive, Phase};
+pub(crate) use self::open_drives::OpenDrives;
 use self::save::Ending;
 pub use self::start::DiskFault;
-pub(crate) use self::start::{Owners, admission, admission_memory, check, memory, start, usual_blocks};
+pub(crate) use self::start::{Owners, check, memory, start};
+pub(crate) use self::wakeup::Wakeup;
 
-/// Failures of the device in a row after which it is set aside: 8. One bad sector costs its block; a device that is
-/// gone fails every time.
-const FAULTS_MAX: u64 = 8;
-
-/// How often to check whether the device hangs: every second. A thread that waits for it cannot report that.
+/// How often to check whether a device hangs: every second. A thread that waits for it cannot report that.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
 /// A node's disk tier.
 pub(crate) struct Disk {
     capacity: ByteSize,
-    state: RwLock<State>,
-    reads: Reads,
+    drives: Vec<Drive>,
     wakeup: Arc<Wakeup>,
-    /// Failures of the device since its last success.
-    faults: AtomicU64,
-    /// I/O errors of the tier that were counted already.
-    io_errors: AtomicU64,
-    /// The last write failed.
-    refuses_writes: AtomicBool,
-    /// All blocks are gone, and that was not reported yet.
+    /// Blocks that are being written. While this is locked, no drive begins to write a block that another has dropped.
+    writing: Mutex<HashSet<BlockHash>>,
+    /// Locked for writing while a drive that was opened is compared with the others: no block is claimed meanwhile.
+    joining: RwLock<()>,
+    /// The blocks of a whole drive came or went, and that was not reported yet.
     lost: AtomicBool,
     /// Blocks that leases pin.
     leased: Mutex<Arc<LeasedKeys>>,
     /// What to save when the node stops; `None` unless it is drained.
-    ending: Mutex<Option<Ending>>,
+    ending: Mutex<Option<Arc<Ending>>>,
     changed: Arc<dyn Fn() + Send + Sync>,
 }
 
-enum State {
-    Opening,
-    Open(Arc<DiskTier>, Duration),
-    /// The device failed. Has the counters up to then.
-    Aside(DiskStats),
-    Closed,
-}
-
-/// State of a disk tier, as operators see it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Phase {
-    /// The index is being built from what is on disk.
-    Opening,
-    /// In use.
-    Open,
-    /// A read, a write or the opening takes far too long. While reads hang, no others are started.
-    Hangs,
-    /// Not in use until the next start: the device failed.
-    Aside,
-    /// The node is stopping.
-    Closed,
-}
-
-impl Phase {
-    /// Every phase.
-    pub(crate) const ALL: [Self; 5] = [Self::Opening, Self::Open, Self::Hangs, Self::Aside, Self::Closed];
-
-    /// Name of the phase.
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Opening => "opening",
-            Self::Open => "open",
-            Self::Hangs => "hangs",
-            Self::Aside => "aside",
-            Self::Closed => "closed",
-        }
-    }
+/// The right to write a block, which no drive has.
+struct Claim<'a> {
+    disk: &'a Disk,
+    block: BlockHash,
 }
 
 impl Disk {
-    fn new(capacity: ByteSize, wakeup: Arc<Wakeup>, reads: Reads, changed: Arc<dyn Fn() + Send + Sync>) -> Self {
+    fn new(capacity: ByteSize, drives: Vec<Drive>, wakeup: Arc<Wakeup>, changed: Arc<dyn Fn() + Send + Sync>) -> Self {
         Self {
             capacity,
-            state: RwLock::new(State::Opening),
-            reads,
+            drives,
             wakeup,
-            faults: AtomicU64::new(0),
-            io_errors: AtomicU64::new(0),
-            refuses_writes: AtomicBool::new(false),
+            writing: Mutex::default(),
+            joining: RwLock::default(),
             lost: AtomicBool::new(false),
             leased: Mutex::default(),
             ending: Mutex::default(),
@@ -130,174 +94,196 @@ impl Disk {
         self.capacity
     }
 
-    /// Current phase.
+    /// All drives, in the order of the configuration.
+    pub(crate) fn drives(&self) -> &[Drive] {
+        &self.drives
+    }
+
+    /// The first of these phases that any drive is in: opening, hangs, open, aside, closed.
     pub(crate) fn phase(&self) -> Phase {
-        match &*self.state.read() {
-            State::Opening if self.reads.opening_hangs() => Phase::Hangs,
-            State::Opening => Phase::Opening,
-            State::Open(..) if self.reads.hang() || self.reads.write_hangs() => Phase::Hangs,
-            State::Open(..) => Phase::Open,
-            State::Aside(_) => Phase::Aside,
-            State::Closed => Phase::Closed,
-        }
+        let phases: Vec<_> = self.drives.iter().map(Drive::phase).collect();
+        let order = [Phase::Opening, Phase::Hangs, Phase::Open, Phase::Aside];
+        order.into_iter().find(|phase| phases.contains(phase)).unwrap_or(Phase::Closed)
     }
 
-    /// The tier, while it is in use.
-    pub(crate) fn tier(&self) -> Option<Arc<DiskTier>> {
-        match &*self.state.read() {
-            State::Open(tier, _) => Some(Arc::clone(tier)),
-            _ => None,
-        }
+    /// The drives that are in use.
+    pub(crate) fn tier(&self) -> Option<OpenDrives> {
+        OpenDrives::of(self.drives.iter().filter_map(Drive::tier))
     }
 
-    /// The tier, if it can be read now.
-    pub(crate) fn readable(&self) -> Option<Arc<DiskTier>> {
-        self.tier().filter(|_| !self.hangs())
+    /// The drives that can be read now.
+    pub(crate) fn readable(&self) -> Option<OpenDrives> {
+        OpenDrives::of(self.drives.iter().filter(|drive| !drive.reads.hang()).filter_map(Drive::tier))
     }
 
-    /// Whether some read takes far too long.
-    pub(crate) fn hangs(&self) -> bool {
-        self.reads.hang()
+    /// Whether the block is on a drive of which some read takes far too long.
+    pub(crate) fn hangs_on(&self, block: &BlockHash) -> bool {
+        let mut hanging = self.drives.iter().filter(|drive| drive.reads.hang());
+        hanging.any(|drive| drive.tier().is_some_and(|tier| tier.contains(block)))
     }
 
-    /// Waits until reads are done, or the device hangs: it may answer hours later.
-    pub(crate) async fn await_reads(&self, mut through: oneshot::Receiver<()>) {
-        while timeout(WATCH_EVERY, &mut through).await.is_err() && !self.hangs() {}
+    /// Waits until reads are done, or one of their drives hangs: it may answer hours later.
+    pub(crate) async fn await_reads(&self, drives: &HashSet<usize>, mut through: oneshot::Receiver<()>) {
+        let hang = || drives.iter().any(|drive| self.drives[*drive].reads.hang());
+        while timeout(WATCH_EVERY, &mut through).await.is_err() && !hang() {}
     }
 
-    /// Whether its writer takes what the arenas offer, now or as soon as the tier is open.
+    /// Whether some writer takes what the arenas offer, now or as soon as its drive is open.
     pub(crate) fn takes_offers(&self) -> bool {
-        match &*self.state.read() {
-            State::Opening => !self.reads.opening_hangs(),
-            State::Open(..) => !self.reads.write_hangs() && !self.refuses_writes.load(Ordering::Relaxed),
-            State::Aside(_) | State::Closed => false,
-        }
+        self.drives.iter().any(Drive::takes_offers)
     }
 
-    /// Totals of the tier; zeros unless it is in use.
+    /// Totals of the drives that are in use.
     pub(crate) fn held(&self) -> DiskHeld {
         self.tier().map(|tier| tier.held()).unwrap_or_default()
     }
 
-    /// Counters of the tier, and how long it took to open; `None` while it is being opened.
+    /// Counters of all drives, and how long the last one took to open; `None` until the blocks on disk are known.
     pub(crate) fn stats(&self) -> Option<(DiskStats, Option<Duration>)> {
-        match &*self.state.read() {
-            State::Open(tier, took) => Some((tier.stats(), Some(*took))),
-            State::Aside(stats) => Some((*stats, None)),
-            State::Opening | State::Closed => None,
+        if self.drives.iter().any(|drive| drive.phase() == Phase::Opening) {
+            return None;
         }
+        let each = self.drives.iter().filter_map(Drive::stats);
+        each.reduce(|(all, longest), (stats, took)| (all.and(stats), longest.max(took)))
     }
 
-    /// Queues `job` to read from the tier, on a thread that may block. The job returns whether it succeeded. `false` if
-    /// the queue is full: then the job is dropped.
-    pub(crate) fn read(&self, job: impl FnOnce(&DiskTier) -> bool + Send + 'static) -> bool {
-        self.reads.submit(Box::new(job))
+    /// Queues `job` to read a block, on a thread of its drive that may block. The job returns whether it succeeded.
+    /// Returns the number of the drive. `None` if its queue is full, or the block is gone: then the job is dropped.
+    pub(crate) fn read(
+        &self,
+        block: &BlockHash,
+        job: impl FnOnce(&DiskTier) -> bool + Send + 'static,
+    ) -> Option<usize> {
+        let drive = self.drives.iter().position(|drive| drive.tier().is_some_and(|tier| tier.contains(block)))?;
+        self.drives[drive].reads.submit(Box::new(job)).then_some(drive)
     }
 
     /// Changes since this was last called; `None` if there were too many to keep: then [`Disk::cut`] has to be called.
     pub(crate) fn take_changes(&self) -> Option<Vec<TierChange>> {
-        match self.tier() {
-            Some(tier) => tier.take_changes(),
-            None => (!self.lost.swap(false, Ordering::Relaxed)).then(Vec::new),
-        }
+        let writing = self.writing.lock();
+        let is_lost = self.lost.swap(false, Ordering::Relaxed);
+        let changes = self.drives.iter().filter_map(Drive::tier).map(|tier| tier.take_changes()).collect();
+        drop(writing);
+        merged(changes).filter(|_| !is_lost)
     }
 
     /// Passes every block to `each`, and takes the changes up to then, both as of one moment.
-    pub(crate) fn cut(&self, each: impl FnMut(BlockHash)) -> Option<Vec<TierChange>> {
-        match self.tier() {
-            Some(tier) => tier.cut(each),
-            None => {
-                self.lost.store(false, Ordering::Relaxed);
-                Some(Vec::new())
-            }
+    pub(crate) fn cut(&self, mut each: impl FnMut(BlockHash)) -> Option<Vec<TierChange>> {
+        let writing = self.writing.lock();
+        let is_lost = self.lost.swap(false, Ordering::Relaxed);
+        let tiers: Vec<_> = self.drives.iter().filter_map(Drive::tier).collect();
+        let (cuts, changes): (Vec<_>, Vec<_>) = tiers.iter().map(|tier| tier.begin_cut()).unzip();
+        drop(writing);
+        for cut in cuts {
+            cut.list(&mut each);
         }
+        merged(changes).filter(|_| !is_lost)
     }
 
-    /// Waits until all removals are recorded on disk, so that the blocks stay away after a restart; `false` if they are
-    /// not after `within`.
-    pub(crate) fn settled(&self, tier: &DiskTier, within: Duration) -> bool {
-        self.wakeup.wake();
-        tier.settled(within)
+    /// Waits until all removals are recorded on these drives, so that the blocks stay away after a restart; `false` if
+    /// they are not after `within`.
+    pub(crate) fn settled(&self, drives: &OpenDrives, within: Duration) -> bool {
+        let until = Instant::now() + within;
+        self.wakeup.wake_all();
+        drives.each().iter().all(|tier| tier.settled(until.saturating_duration_since(Instant::now())))
     }
 
     /// Replaces the set of blocks that leases pin.
     pub(crate) fn set_leased(&self, leased: Arc<LeasedKeys>) {
         let mut current = self.leased.lock();
-        *current = Arc::clone(&leased);
-        if let Some(tier) = self.tier() {
-            tier.set_leased(leased);
+        for tier in self.drives.iter().filter_map(Drive::tier) {
+            tier.set_leased(Arc::clone(&leased));
         }
+        *current = leased;
     }
 
     /// Saves the blocks of these arenas, in this order, when the node stops, which is about to happen and may take
     /// `within`.
     pub(crate) fn save_at_stop(&self, arenas: Vec<Arc<Arena>>, within: Duration) {
-        *self.ending.lock() = Some(Ending::new(arenas, within));
+        *self.ending.lock() = Some(Arc::new(Ending::new(arenas, within)));
     }
 
-    fn take_ending(&self) -> Option<Ending> {
-        self.ending.lock().take()
+    /// Claims a block, to write it; `None` if a drive has it, or is writing it.
+    fn claim(&self, block: &BlockHash) -> Option<Claim<'_>> {
+        let _joined = self.joining.read();
+        let mut writing = self.writing.lock();
+        let is_on_disk = self.drives.iter().filter_map(Drive::tier).any(|tier| tier.contains(block));
+        (!is_on_disk && writing.insert(*block)).then(|| Claim { disk: self, block: *block })
     }
 
-    fn open(&self, tier: Arc<DiskTier>, took: Duration) {
+    /// Begins to use a drive. Blocks that another drive has too are removed from both: they were written again while
+    /// one of the two was not in use, and a value of the Redis port may have changed meanwhile.
+    fn open(&self, drive: usize, tier: Arc<DiskTier>, took: Duration) {
+        let joining = self.joining.write();
+        if let Some(others) = self.tier() {
+            for block in self.writing.lock().iter() {
+                tier.remove(block);
+            }
+            tier.for_each(|block| {
+                if others.remove(block) {
+                    tier.remove(block);
+                }
+            });
+        }
         let leased = self.leased.lock();
         tier.set_leased(Arc::clone(&leased));
-        let mut state = self.state.write();
-        if matches!(*state, State::Opening) {
-            *state = State::Open(tier, took);
+        let writing = self.writing.lock();
+        if self.tier().is_some() {
+            self.lost.store(true, Ordering::Relaxed);
         }
-        drop((state, leased));
+        self.drives[drive].open(tier, took);
+        drop((writing, leased, joining));
         (self.changed)();
     }
 
-    /// Updates the count of failures after an operation, and sets the device aside if there are too many.
-    fn judge(&self, tier: &DiskTier, went_well: bool) {
-        let errors = tier.stats().io_errors;
-        let more = errors.saturating_sub(self.io_errors.fetch_max(errors, Ordering::Relaxed));
-        if more > 0 {
-            if self.faults.fetch_add(more, Ordering::Relaxed) + more >= FAULTS_MAX {
-                self.set_aside(tier.stats());
-            }
-        } else if went_well {
-            self.faults.store(0, Ordering::Relaxed);
+    /// Updates the count of a drive's failures after an operation, and sets it aside if there are too many.
+    fn judge(&self, drive: usize, tier: &DiskTier, went_well: bool) {
+        if self.drives[drive].has_failed(tier, went_well) {
+            self.set_aside(drive, tier.stats());
         }
     }
 
     /// Like [`Disk::judge`], after a write of this many blocks; `None` if it failed. Writing none says nothing about the
     /// device.
-    fn judge_write(&self, tier: &DiskTier, written: Option<usize>) {
+    fn judge_write(&self, drive: usize, tier: &DiskTier, written: Option<usize>) {
         if written != Some(0) {
-            self.refuses_writes.store(written.is_none(), Ordering::Relaxed);
+            self.drives[drive].refuses_writes.store(written.is_none(), Ordering::Relaxed);
         }
-        self.judge(tier, matches!(written, Some(1..)));
+        self.judge(drive, tier, matches!(written, Some(1..)));
     }
 
-    fn set_aside(&self, stats: DiskStats) {
-        let mut state = self.state.write();
-        if matches!(*state, State::Opening | State::Open(..)) {
-            tracing::error!("the disk tier has failed, and is not used until the next start: check its device");
-            *state = State::Aside(stats);
-            self.lost.store(true, Ordering::Relaxed);
+    fn set_aside(&self, drive: usize, stats: DiskStats) {
+        let drive = &self.drives[drive];
+        let writing = self.writing.lock();
+        let was_used = drive.set_aside(stats);
+        self.lost.fetch_or(was_used, Ordering::Relaxed);
+        drop(writing);
+        if was_used {
+            tracing::error!(drive = %drive.path().display(),
+                "a drive of the disk tier has failed, and is not used until the next start: check its device");
         }
-        drop(state);
         (self.changed)();
     }
 
-    /// Warns when the device begins to hang.
-    async fn watch(self: Arc<Self>) {
+    /// Warns when a device begins to hang.
+    async fn watch(self: Arc<Self>, drive: usize) {
+        let drive = &self.drives[drive];
         let mut hung = false;
         let lines = OnceAMinute::default();
         loop {
             sleep(WATCH_EVERY).await;
-            if let Some(tier) = self.tier() {
-                self.reads.note_written(tier.stats().written_bytes);
+            if let Some(tier) = drive.tier() {
+                drive.reads.note_written(tier.stats().written_bytes);
             }
-            let hangs = self.phase() == Phase::Hangs;
+            let hangs = drive.phase() == Phase::Hangs;
+            if hangs && !hung {
+                // The blocks of the other drives may not have been reported yet.
+                (self.changed)();
+            }
             if hangs && !hung && lines.is_due() {
-                tracing::warn!(
-                    "the disk tier hangs, and is not used until its device answers: check the device and the kernel's \
-                     log"
-                );
+                tracing::warn!(drive = %drive.path().display(),
+                    "a drive of the disk tier hangs, and is not used until it answers: check the device and the kernel's \
+                     log");
             }
             hung = hangs;
         }
@@ -305,15 +291,49 @@ impl Disk {
 
     fn stop(&self) {
         self.wakeup.stop();
-        self.reads.close();
+        for drive in &self.drives {
+            drive.reads.close();
+        }
     }
 
-    /// Drops the tier, which unlocks its folder. A tier that was set aside stays in that state.
+    /// Logs what was saved, and drops the stores.
     fn close(&self) {
-        let mut state = self.state.write();
-        if !matches!(*state, State::Aside(_)) {
-            *state = State::Closed;
+        let ending = self.ending.lock().take();
+        if let (Some(ending), Some(drives)) = (ending, self.tier()) {
+            ending.log(&drives);
         }
+        for drive in &self.drives {
+            drive.close();
+        }
+    }
+}
+
+/// The changes of all drives as those of one; `None` if any had too many. A block may have left one drive and come to
+/// another, and the logs do not tell in which order: so only what has changed in the end is listed.
+fn merged(each: Vec<Option<Vec<TierChange>>>) -> Option<Vec<TierChange>> {
+    let mut each: Vec<_> = each.into_iter().collect::<Option<_>>()?;
+    each.retain(|changes| !changes.is_empty());
+    if each.len() <= 1 {
+        return Some(each.pop().unwrap_or_default());
+    }
+    let mut gained = HashMap::<BlockHash, i32>::new();
+    for change in each.into_iter().flatten() {
+        match change {
+            TierChange::Stored(block) => *gained.entry(block).or_default() += 1,
+            TierChange::Removed(block) => *gained.entry(block).or_default() -= 1,
+        }
+    }
+    let change = |(block, gained)| match gained {
+        0 => None,
+        1.. => Some(TierChange::Stored(block)),
+        _ => Some(TierChange::Removed(block)),
+    };
+    Some(gained.into_iter().filter_map(change).collect())
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.disk.writing.lock().remove(&self.block);
     }
 }
 

@@ -203,7 +203,7 @@ impl Fetcher {
             });
             // Held until the landed blocks are pinned here: they are unpinned when the last reference to the flight is
             // dropped.
-            let flight = flight.filter(|flight| self.may_land(flight));
+            let flight = flight.filter(|flight| self.may_land(flight, &prefix[next]));
             let mut give_up_at = |here| match &mut race {
                 Some(race) => race.ends(here, Instant::now()).min(deadline),
                 None => deadline,

@@ -86,7 +86,7 @@ pub struct DiskInspected {
     pub wear_bytes: u64,
     /// Bytes written to the device since the start, for each thousand bytes stored.
     pub written_per_thousand: u64,
-    /// Segments that were created, oldest first.
+    /// Segments that were created, oldest first, of one drive after another.
     pub segments: Vec<SegmentHeld>,
 }
 

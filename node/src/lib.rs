@@ -24,6 +24,7 @@
 //! - a tenant that has used up its quota makes room for new blocks among its own;
 //! - whatever fails ends in a miss. It costs one deadline, and is then left alone for a while.
 
+mod admission;
 mod arenas;
 mod at_rest;
 mod attached_engines;
@@ -39,6 +40,7 @@ mod events;
 mod fetch;
 #[cfg(test)]
 mod fixtures;
+mod folders;
 mod handover;
 mod heirs;
 mod hit;
@@ -48,6 +50,7 @@ mod inventory;
 mod keep;
 mod known_contracts;
 mod leases;
+mod limits;
 mod metrics;
 mod node;
 mod object;
@@ -69,6 +72,7 @@ pub use config::{AtRestConfig, Config, DiskAdmission, DiskConfig, DrainConfig, E
 pub use disk::DiskFault;
 pub use drain::{Drain, DrainPhase, DrainProgress, DrainRequest};
 pub use events::EventsFault;
+pub use folders::{Folders, FoldersFault};
 pub use handover::{NotTaken, Offer, OfferRequest, OfferResponse};
 pub use heirs::{AskHeir, HeirRecord, HeirRequest};
 pub use identities::{AskIdentities, Difference, EngineIdentity, Identities};
@@ -80,6 +84,7 @@ pub use inventory::{
 };
 pub use keep::{AskPromised, PromisedBlocks};
 pub use known_contracts::{AskContracts, AskRevisions, ContractsRequest, ContractsResponse, RevisionsResponse};
+pub use limits::{AskShortfalls, Shortfall, Shortfalls};
 pub use node::{BindError, Node};
 pub use object::{AskBucket, BucketRequest, BucketResponse, ObjectConfig, ObjectFault};
 pub use owner::{Cluster, OwnerFault};

@@ -4,6 +4,7 @@ mod cgroup;
 mod cluster;
 mod error;
 mod fabrics;
+mod indexes;
 mod memory;
 mod operators;
 mod state;
@@ -32,11 +33,11 @@ use weft_types::{Incarnation, NodeId};
 use self::cluster::Clustered;
 pub use self::error::BindError;
 use self::fabrics::Fabrics;
-use crate::arenas::grow;
+use crate::arenas::balance;
 use crate::at_rest;
 use crate::attached_engines::AttachedEngines;
 use crate::boot::Boot;
-use crate::collectors::{Failures, Holdings};
+use crate::collectors::{Failures, Holdings, LimitsReached};
 use crate::config::Config;
 use crate::disk;
 use crate::events::{self, Events};
@@ -106,7 +107,8 @@ impl Node {
 
     async fn start(config: Config, telemetry: &Telemetry) -> Result<Self, BindError> {
         tracing::info!(node = %config.name, state_dir = %config.state_dir.display(), "node starts");
-        memory::check(&config)?;
+        let indexes = memory::check(&config)?;
+        memory::log_needs(&config, indexes);
         memory::log_unused_huge_pages();
         let followed = Events::new(&config.engines)?;
         let keys = at_rest::keys(&config).await?;
@@ -132,11 +134,12 @@ impl Node {
             changed: &changed,
             tasks: &tasks,
         };
-        let tiers = tiers::start(&basis).await?;
+        let tiers = tiers::start(&basis, indexes).await?;
         Holdings::register(tiers.clone(), Arc::clone(&engines), &telemetry.registry);
         Failures::register(tiers.clone(), metrics.clone(), &telemetry.registry);
+        LimitsReached::register(tiers.clone(), &telemetry.registry);
         TurnoverHistogram::register(&tiers.arenas, &telemetry.registry);
-        tasks.spawn(grow(Arc::clone(&tiers.arenas), draining.clone()));
+        tasks.spawn(balance(Arc::clone(&tiers.arenas), draining.clone()));
         followed.register(&telemetry.registry);
 
         let fabric = fabrics::bind(&basis, &tiers)?;

@@ -20,7 +20,7 @@
 //!   read costs only its own blocks;
 //! - when the bucket is over its size, the first node to notice deletes the oldest packs. All nodes see the same packs,
 //!   and so choose the same ones. The size is stored in the bucket too, so that one misconfigured node cannot delete on
-//!   its own;
+//!   its own. A node that finds the file system of a folder full deletes as many as make room for its pack;
 //! - cleared blocks do not come back with a pack that arrives late, such as from a put that was given up: a node
 //!   deletes every pack that was made before its last clear and that it discovers in the minutes afterwards.
 //!
@@ -40,7 +40,9 @@ mod mock;
 mod pack;
 mod packs;
 mod read;
+mod room;
 mod size;
+mod tables;
 mod write;
 
 use std::sync::Arc;
@@ -63,9 +65,10 @@ pub use self::config::{ObjectConfig, ObjectFault};
 use self::deleted::Retention;
 pub use self::deleted::{AskBucket, BucketRequest, BucketResponse};
 use self::packs::Packs;
+pub(crate) use self::room::BucketLimit;
 use self::write::{Batches, Taking, WAITING_BYTES_MAX};
+use crate::admission;
 use crate::breaker::Breaker;
-use crate::disk::{admission, admission_memory, usual_blocks};
 use crate::metrics::ObjectMetrics;
 use crate::tasks::Tasks;
 
@@ -90,6 +93,8 @@ pub(crate) struct Objects {
     size: ByteSize,
     /// Total size in bytes above which packs are deleted; `u64::MAX` until the bucket's size is known.
     bytes_max: AtomicU64,
+    /// Bytes of all packs when the file system was last full.
+    full_at: Mutex<Option<u64>>,
     packs: RwLock<Packs>,
     batches: Mutex<Batches>,
     /// Locked while a block is copied into a batch, and while blocks are cleared from the bucket up to host memory: no
@@ -137,16 +142,16 @@ pub(crate) struct ObjectsHeld {
     pub(crate) paused: bool,
 }
 
-/// Most memory that the tier uses: packs waiting to be written, the index of blocks in the bucket, and the admission
-/// policy's record of evicted blocks.
+/// Most memory that the tier uses besides its index: packs waiting to be written, and the admission policy's record of
+/// evicted blocks.
 pub(crate) fn memory(config: &ObjectConfig) -> u64 {
-    let known = packs::memory(usual_blocks(config.size));
-    WAITING_BYTES_MAX + known + admission_memory(config.admission, config.size)
+    WAITING_BYTES_MAX + admission::memory(config.admission, config.size)
 }
 
 /// Opens the bucket, and spawns the tasks that follow its contents and write packs. They end with the node.
 pub(crate) fn start(
     config: &ObjectConfig,
+    index_memory: u64,
     keys: Option<Arc<AtRestKeys>>,
     pause: Duration,
     metrics: ObjectMetrics,
@@ -163,8 +168,9 @@ pub(crate) fn start(
         keys,
         size: config.size,
         bytes_max: AtomicU64::new(u64::MAX),
-        packs: RwLock::default(),
-        batches: Mutex::new(Batches::new(admission(config.admission, config.size))),
+        full_at: Mutex::default(),
+        packs: RwLock::new(Packs::new(index_memory)),
+        batches: Mutex::new(Batches::new(admission::rule(config.admission, config.size))),
         taking: Mutex::default(),
         filled: Notify::new(),
         reads: Semaphore::new(READS_MAX),

@@ -135,7 +135,7 @@ impl HostPlace {
         Self::folder("state_dir", path)
     }
 
-    /// The folder of the disk tier.
+    /// A folder of the disk tier.
     pub(crate) fn disk(path: &Path) -> Self {
         Self::folder("disk.path", path)
     }
@@ -153,7 +153,7 @@ impl HostPlace {
 
     /// All places that a node with this configuration uses.
     pub(crate) fn all(config: &Config) -> Vec<Self> {
-        let disk = config.disk.as_ref().map(|disk| Self::disk(&disk.path));
+        let disk = config.disk.iter().flat_map(|disk| disk.path.iter()).map(|path| Self::disk(path));
         [Self::state(&config.state_dir), Self::socket(&config.socket)].into_iter().chain(disk).collect()
     }
 

@@ -57,7 +57,7 @@ impl ServedBlocks {
         let mib = u32::try_from(block_bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX).min(BUFFER_MIB);
         let share = Arc::clone(&self.buffers).acquire_many_owned(mib).await.ok()?;
         let (done, read) = oneshot::channel::<Option<(PageBuffer, Checksum)>>();
-        let is_queued = disk.read(move |tier: &DiskTier| {
+        let queued = disk.read(&block, move |tier: &DiskTier| {
             if done.is_closed() {
                 return false;
             }
@@ -68,9 +68,7 @@ impl ServedBlocks {
             drop(done.send(found));
             went_well
         });
-        if !is_queued {
-            return None;
-        }
+        queued?;
         let (pages, checksum) = read.await.ok()??;
         let buffer = Buffer { pages, bytes: usize::try_from(block_bytes).ok()?, _share: share };
         self.served(block_bytes);

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use weft_store::disk::DiskTier;
-
 use crate::arenas::Arenas;
-use crate::disk::Disk;
+use crate::disk::{Disk, OpenDrives};
 use crate::object::Objects;
 
 /// All tiers. Clones share them.
@@ -23,8 +21,8 @@ impl Tiers {
         self.arenas.all().iter().map(|arena| arena.tier().held().complete as u64).sum()
     }
 
-    /// The disk tier, while it is in use.
-    pub(crate) fn disk_tier(&self) -> Option<Arc<DiskTier>> {
+    /// The drives of the disk tier that are in use.
+    pub(crate) fn disk_tier(&self) -> Option<OpenDrives> {
         self.disk.as_ref()?.tier()
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
@@ -19,21 +19,32 @@ pub(crate) struct PrepareArgs {
     /// Directories to prepare. Missing ones are created; the contents of existing ones are left alone.
     #[arg(required = true)]
     directories: Vec<PathBuf>,
+    /// A further directory, on a drive that may have failed: if it cannot be prepared, that is only reported.
+    #[arg(long = "drive", value_name = "DIRECTORY")]
+    drives: Vec<PathBuf>,
 }
 
 /// Creates the directories and changes their owner.
 pub(crate) fn run(args: &PrepareArgs) -> anyhow::Result<()> {
     for directory in &args.directories {
-        let prepare = || {
-            fs::create_dir_all(directory)?;
-            fs::set_permissions(directory, fs::Permissions::from_mode(MODE))?;
-            chown(directory, Some(args.uid), Some(args.uid))
-        };
-        prepare().with_context(|| {
-            format!("cannot give {} to user {}: this has to run as root", directory.display(), args.uid)
-        })?;
-        println!("{} is user {}'s", directory.display(), args.uid);
+        prepare(directory, args.uid)?;
     }
+    for drive in &args.drives {
+        if let Err(error) = prepare(drive, args.uid) {
+            eprintln!("{error:#}");
+        }
+    }
+    Ok(())
+}
+
+fn prepare(directory: &Path, uid: u32) -> anyhow::Result<()> {
+    let prepare = || {
+        fs::create_dir_all(directory)?;
+        fs::set_permissions(directory, fs::Permissions::from_mode(MODE))?;
+        chown(directory, Some(uid), Some(uid))
+    };
+    prepare().with_context(|| format!("cannot give {} to user {uid}: this has to run as root", directory.display()))?;
+    println!("{} is user {uid}'s", directory.display());
     Ok(())
 }
 
@@ -49,7 +60,8 @@ mod tests {
         let directory = folder.path().join("run/weft");
         let uid = rustix::process::geteuid().as_raw();
         for _ in 0..2 {
-            run(&PrepareArgs { uid, directories: vec![directory.clone()] }).unwrap();
+            run(&PrepareArgs { uid, directories: vec![directory.clone()], drives: vec!["/dev/null/weft".into()] })
+                .unwrap();
         }
         let found = fs::metadata(&directory).unwrap();
         assert_eq!((found.uid(), found.mode() & 0o777), (uid, MODE));

@@ -49,6 +49,7 @@ impl Disk {
             owner: "simulated".parse().expect("letters are a name"),
             fresh_id: StoreId([0; 16]),
             size: ByteSize::from_bytes(segments * segment_bytes),
+            blocks_max: u64::MAX,
             segment_bytes: Some(ByteSize::from_bytes(segment_bytes)),
             keys: None,
             rewrite_percent: REWRITE_PERCENT,

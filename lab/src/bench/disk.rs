@@ -184,6 +184,7 @@ impl Tier {
             fresh_id: StoreId([1; 16]),
             // A segment is as long as a round, and there are enough of them that a write never waits for one.
             size: ByteSize::from_bytes(6 * round),
+            blocks_max: u64::MAX,
             segment_bytes: Some(ByteSize::from_bytes(round)),
             keys,
             rewrite_percent: 0,
@@ -393,6 +394,7 @@ fn recovery(folder: &Path) -> anyhow::Result<(f64, usize)> {
         owner: node.parse()?,
         fresh_id: store,
         size: ByteSize::from_bytes(RECOVERED_BYTES),
+        blocks_max: u64::MAX,
         segment_bytes: None,
         keys: None,
         rewrite_percent: 0,

@@ -18,7 +18,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{
-    MemfdFlags, Mode, OFlags, SealFlags, fcntl_add_seals, fcntl_get_seals, fstat, ftruncate, memfd_create, open,
+    FallocateFlags, MemfdFlags, Mode, OFlags, SealFlags, fallocate, fcntl_add_seals, fcntl_get_seals, fstat, ftruncate,
+    memfd_create, open,
 };
 use rustix::io::Errno;
 use weft_types::Checksum;
@@ -497,6 +498,19 @@ impl Drop for SlotReader {
 }
 
 impl SlotWriter {
+    /// Gives the pages of the slot back to the kernel, for all processes: it then reads as zeros. Reserved huge pages
+    /// are only freed if they lie wholly in the slot.
+    ///
+    /// # Errors
+    /// This process only opened the region, or the kernel refuses.
+    pub fn free_pages(self) -> Result<(), RegionError> {
+        let owned = self.region.owned.as_ref().ok_or(RegionError::NotAdopted("this process is not a daemon"))?;
+        let bytes = self.region.geometry.slot_bytes;
+        let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let freed = fallocate(&owned.memfd, hole, u64::from(self.slot.0) * bytes, bytes);
+        freed.map_err(|source| RegionError::System { operation: "free a slot of", bytes, source })
+    }
+
     /// The borrowed slot.
     #[must_use]
     pub fn slot(&self) -> SlotIndex {

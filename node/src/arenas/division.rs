@@ -9,10 +9,10 @@
 //! ```
 //!
 //! Arenas do not shrink in place, since engines register all of their memory with their GPUs, which keeps the pages.
-//! How they grow is in `growth.rs`.
+//! Their blocks move to the next ones (`remains.rs`), and `balance.rs` corrects the sizes by use.
 //!
 //! # Invariants
-//! - what an arena had counts as taken until no process has it open any more, so the budget is never exceeded;
+//! - what an arena had counts as taken until no process has it open any more;
 //! - an arena in use is given up here only for a contract that has none, and only if both get a useful share;
 //! - no arena is given up for another contract while processes that are left over from earlier engines have it: nobody
 //!   would get its memory;
@@ -41,11 +41,16 @@ const LARGER_MAX: u64 = 4;
 /// How long a contract counts as waiting after its engines have asked for memory. They ask every two seconds.
 const WAITS_FOR: Duration = Duration::from_secs(10);
 
+/// How long memory is kept for a contract whose arena was given up to get another size, once it is free.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+
 /// Who waits for memory, and what was taken from others for them.
 #[derive(Default)]
 pub(super) struct Division {
     /// Contracts without an arena, and when their engines last asked for one.
     waiting: HashMap<ContractId, Instant>,
+    /// Contracts without an arena whose next size is decided: its bytes, and since when they can have it.
+    resized: HashMap<ContractId, (u64, Instant)>,
     /// Arenas that were given up, but that readers here or processes may still have.
     leaving: Vec<Arc<Arena>>,
 }
@@ -68,6 +73,7 @@ impl Division {
     /// Removes a contract that has its arena, or cannot get one.
     pub(super) fn remove(&mut self, contract: ContractId) {
         self.waiting.remove(&contract);
+        self.resized.remove(&contract);
     }
 
     /// Adds an arena that was given up, and whose contract waits for another one.
@@ -76,17 +82,25 @@ impl Division {
         self.leaving.push(arena);
     }
 
-    /// Whether a contract waits for memory, or somebody still has memory that was given up.
-    pub(super) fn is_going_on(&self) -> bool {
-        !self.leaving.is_empty() || self.waiting.values().any(|asked| asked.elapsed() < WAITS_FOR)
+    /// Adds an arena that was given up, and whose contract gets so many bytes next, if any.
+    pub(super) fn add_resized(&mut self, arena: Arc<Arena>, bytes: u64) {
+        if bytes > 0 {
+            self.resized.insert(arena.contract().id(), (bytes, Instant::now()));
+        }
+        self.leaving.push(arena);
     }
 
-    /// Frees the arenas that nobody has any more.
-    pub(super) fn free_released(&mut self) {
-        // Only sessions hand the memory to processes. They have the arena themselves, so it is looked at first.
-        for arena in self.leaving.extract_if(.., |arena| Arc::strong_count(arena) == 1 && !arena.region().is_kept()) {
-            free(arena);
+    /// Drops the blocks of the arenas that were given up, so that they do not move to the next ones.
+    pub(super) fn clear(&self) {
+        for arena in &self.leaving {
+            arena.clear(|_| false);
         }
+    }
+
+    /// Whether a contract waits for memory, or somebody still has memory that was given up.
+    pub(super) fn is_going_on(&self) -> bool {
+        let waits = self.waiting.values().any(|asked| asked.elapsed() < WAITS_FOR);
+        waits || !self.leaving.is_empty() || !self.resized.is_empty()
     }
 
     /// Arenas that were given up, but that processes still have.
@@ -108,6 +122,13 @@ impl Allotment {
         Ok(Self { bytes, geometry: Geometry::within(contract.block_bytes(), bytes)? })
     }
 
+    /// Bytes of the smallest arena that is of use to a contract.
+    pub(super) fn least(contract: &Contract) -> u64 {
+        // Regions have whole huge pages.
+        let slots = contract.block_bytes().next_multiple_of(4096).saturating_mul(SLOTS_MIN.into());
+        slots.div_ceil(2 << 20) * (2 << 20)
+    }
+
     fn is_useful(&self) -> bool {
         self.geometry.slots >= SLOTS_MIN
     }
@@ -125,14 +146,48 @@ impl Arenas {
         self.making.try_lock().is_none_or(|division| !division.leaving.is_empty())
     }
 
-    /// Takes memory for a contract that waits: `most`, or an equal share if there is less. Gives up idle arenas first.
+    /// Frees the arenas that nobody has any more, or begins to if they have blocks.
+    pub(super) fn free_released(self: &Arc<Self>, division: &mut Division) {
+        let is_leaving = !division.leaving.is_empty();
+        division.resized.retain(|_, (_, since)| {
+            if is_leaving {
+                *since = Instant::now();
+            }
+            since.elapsed() < KEPT_FOR
+        });
+        // Only sessions hand the memory to processes. They have the arena themselves, so it is looked at first.
+        for arena in division.leaving.extract_if(.., |arena| Arc::strong_count(arena) == 1 && !arena.region().is_kept())
+        {
+            let next = division.resized.get(&arena.contract().id()).map_or(0, |(bytes, _)| *bytes);
+            let has_blocks = arena.tier().held().complete > 0;
+            if has_blocks { self.bequeath(arena, next) } else { free(arena) }
+        }
+    }
+
+    /// Takes memory for a contract that waits: what was decided for it, or `most`, or an equal share if there is less.
+    /// Gives up idle arenas first.
     pub(super) fn allot(
-        &self,
+        self: &Arc<Self>,
         division: &mut Division,
         contract: &Contract,
         most: Allotment,
     ) -> Result<(Allotment, MemoryShare), ArenaError> {
-        division.free_released();
+        self.free_released(division);
+        let decided = division.resized.get(&contract.id()).and_then(|(bytes, _)| Allotment::new(contract, *bytes).ok());
+        let allotment = match decided {
+            Some(decided) => decided,
+            None => self.share_out(division, contract, most)?,
+        };
+        let share = self.budget.take(ByteSize::from_bytes(allotment.geometry.region_bytes()));
+        Ok((allotment, share.map_err(|_| ArenaError::NotYetFree)?))
+    }
+
+    fn share_out(
+        &self,
+        division: &mut Division,
+        contract: &Contract,
+        most: Allotment,
+    ) -> Result<Allotment, ArenaError> {
         let mut each = self.left_for_each(division);
         while each < most.bytes {
             let idle = self.inner.lock().give_up_idle();
@@ -141,9 +196,7 @@ impl Arenas {
             division.leaving.push(idle);
             each = self.left_for_each(division);
         }
-        let allotment = if each < most.bytes { self.divide(division, contract, each)? } else { most };
-        let share = self.budget.take(ByteSize::from_bytes(allotment.geometry.region_bytes()));
-        Ok((allotment, share.map_err(|_| ArenaError::NotYetFree)?))
+        if each < most.bytes { self.divide(division, contract, each) } else { Ok(most) }
     }
 
     /// Takes as much memory as an engine kept from an earlier daemon.
@@ -167,7 +220,9 @@ impl Arenas {
     /// Bytes for each contract that waits, once all memory is free that belongs to no arena.
     fn left_for_each(&self, division: &Division) -> u64 {
         let used: u64 = self.inner.lock().arenas.iter().map(|entry| entry.bytes).sum();
-        self.budget.total().bytes().saturating_sub(used) / division.waiting.len() as u64
+        let decided: u64 = division.resized.values().map(|(bytes, _)| bytes).sum();
+        let waiting = division.waiting.keys().filter(|contract| !division.resized.contains_key(contract)).count();
+        self.budget.total().bytes().saturating_sub(used + decided) / waiting.max(1) as u64
     }
 
     /// Memory for a contract that gets `each` bytes, less than it may have. If that is too little, this gives up the
@@ -200,21 +255,19 @@ impl Arenas {
         drop(inner);
         (self.changed)();
         self.divided.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(
+        tracing::info!(
             contract = %arena.contract().id(),
             model = %arena.contract().model_key.model,
             needed_by = %contract.id(),
             needed_by_model = %contract.model_key.model,
-            "removed an arena in use, to divide its memory: its engines attach again. Set contract_memory to avoid this"
+            "removed an arena in use, to divide its memory: its engines attach again"
         );
         division.add_leaving(arena);
         Err(ArenaError::NotYetFree)
     }
 
     fn too_little(&self, contract: &Contract) -> ArenaError {
-        // Regions have whole huge pages.
-        let pages = contract.block_bytes().saturating_mul(SLOTS_MIN.into()).div_ceil(2 << 20);
-        let asked = ByteSize::from_mib(2 * pages);
+        let asked = ByteSize::from_bytes(Allotment::least(contract));
         let left = self.budget.left();
         let total = self.budget.total();
         BudgetError { asked, left, total }.into()

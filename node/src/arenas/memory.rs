@@ -1,44 +1,52 @@
 //! Allocating and freeing the memory of an arena. Both take a while, since the kernel clears and frees pages.
 
+use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use weft_store::Arena;
+
+use super::Arenas;
 
 /// Longest wait for engines to release the slots that they hold from an earlier daemon, before all other slots are
 /// used: 5 s. Engines attach again within two, and copy what they have loaded in less.
 const EARLIER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Faults the pages in, on a thread of its own, since the kernel takes a while to clear them. Ends early if the arena is
-/// given up, so that its memory can be freed. The returned flag is set if there is no page at the end.
-pub(super) fn populate(
-    arena: &Arc<Arena>,
-    populated: watch::Sender<()>,
-    given_up: CancellationToken,
-) -> Arc<AtomicBool> {
-    let barren = Arc::<AtomicBool>::default();
+/// Faults the pages in, on a thread of its own, since the kernel takes a while to clear them. That thread also frees former
+/// arenas for it, and moves their blocks in. Ends early if the arena is given up, so that its memory can be freed.
+/// `barren` is set if there is no page at the end.
+pub(super) fn populate(arenas: &Arc<Arenas>, arena: &Arc<Arena>, given_up: CancellationToken, barren: Arc<AtomicBool>) {
+    let arenas = Arc::downgrade(arenas);
     let arena = Arc::downgrade(arena);
     let ended = Arc::clone(&barren);
     let started = std::thread::Builder::new().name("weft-populate".into()).spawn(move || {
+        let inheritance = RefCell::new(arenas.upgrade().and_then(|arenas| arenas.inheritance(&*arena.upgrade()?)));
         await_earlier_lives(&arena);
-        let outcome = Arena::populate(&arena, || {
-            populated.send_replace(());
+        let make_room =
+            |arena: &Arc<Arena>, slots| arenas.upgrade().map_or(slots, |arenas| arenas.make_room(arena, slots));
+        let outcome = Arena::populate_by(&arena, make_room, || {
+            if let Some((inheritance, heir)) = inheritance.borrow_mut().as_mut().zip(arena.upgrade()) {
+                inheritance.go_on(&heir);
+            }
+            let Some(arenas) = arenas.upgrade() else { return false };
+            arenas.populated.send_replace(());
             !given_up.is_cancelled()
         });
         if let Err(error) = outcome {
             tracing::error!(%error, "the arena stays smaller than configured");
             ended.store(arena.upgrade().is_some_and(|arena| arena.tier().ready() == 0), Ordering::Relaxed);
         }
+        if let Some((arenas, inheritance)) = arenas.upgrade().zip(inheritance.into_inner()) {
+            arenas.settle(inheritance, arena.upgrade());
+        }
     });
     if let Err(error) = started {
         tracing::error!(%error, "cannot start a thread: the arena cannot store blocks");
         barren.store(true, Ordering::Relaxed);
     }
-    barren
 }
 
 /// Waits until engines have released the slots that they hold from an earlier daemon. An engine that hangs is not
@@ -110,7 +118,7 @@ mod tests {
     use weft_types::ByteSize;
 
     use super::*;
-    use crate::fixtures::contract;
+    use crate::fixtures::{arenas, contract};
 
     #[test]
     fn no_more_pages_are_faulted_in_for_an_arena_that_was_given_up() {
@@ -123,7 +131,8 @@ mod tests {
         let arena = Arena::new(contract(BLOCK_BYTES), region.unwrap(), share.unwrap(), Box::new(|| {}));
         let given_up = CancellationToken::new();
         given_up.cancel();
-        populate(&arena, watch::Sender::new(()), given_up);
+        let arenas = arenas(2);
+        populate(&arenas, &arena, given_up, Arc::default());
         // Until the thread has ended.
         while Arc::weak_count(&arena) > 0 {
             std::thread::yield_now();

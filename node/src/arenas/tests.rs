@@ -96,7 +96,7 @@ fn the_contract_of_an_engine_that_left_no_longer_binds_others() {
     assert_eq!((larger.contract().block_bytes(), arenas.all().len()), (8192, 1));
     // Until the smaller one is freed.
     while arenas.budget().left() != ByteSize::from_mib(2) {
-        arenas.making.lock().free_released();
+        arenas.free_released(&mut arenas.making.lock());
         std::thread::yield_now();
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 use weft_types::when_asked;
 
-use crate::disk::{Disk, Phase};
+use crate::disk::{Disk, Drive, Phase};
 use crate::metrics::{advance, saturating};
 
 when_asked! {
@@ -13,13 +13,21 @@ when_asked! {
     pub(crate) struct DiskWork(disk: Arc<Disk>) {
         /// Disk space configured for the tier.
         capacity: IntGauge("weft_node_disk_capacity_bytes"),
-        /// 1 for the current phase of the tier, 0 for all others.
+        /// 1 for the current phase of the tier, 0 for all others. It is `aside` only if all its drives are.
         phase: IntGaugeVec("weft_node_disk_phase"; "phase"),
+        /// 1 for the current phase of a drive, 0 for all others.
+        drive_phase: IntGaugeVec("weft_node_drive_phase"; "drive", "phase"),
+        /// Bytes of the blocks on a drive.
+        drive_bytes: IntGaugeVec("weft_node_drive_bytes"; "drive"),
+        /// Bytes written to a drive over the life of its store.
+        drive_wear: IntGaugeVec("weft_node_drive_wear_bytes"; "drive"),
+        /// Memory that the index of the tier takes.
+        index: IntGauge("weft_node_disk_index_bytes"),
         /// Kind of I/O: 1 for direct I/O or for the page cache, while the tier is in use.
         io: IntGaugeVec("weft_node_disk_io_info"; "io"),
         /// Time that the last start took to open the disk tier.
         opening: Gauge("weft_node_disk_recovery_seconds"),
-        /// Bytes written to the device over the life of the store, including earlier starts; 0 until the store is open.
+        /// Bytes written to all drives over the life of their stores, including earlier starts; 0 until they are open.
         wear: IntGauge("weft_node_disk_wear_bytes"),
         /// Segments that cannot be used because the device failed on them.
         failed_segments: IntGauge("weft_node_disk_failed_segments"),
@@ -39,11 +47,16 @@ impl DiskWork {
         for each in Phase::ALL {
             self.phase.with_label_values(&[each.as_str()]).set(i64::from(each == phase));
         }
-        let direct = self.disk.tier().map(|tier| tier.is_direct());
+        for drive in self.disk.drives() {
+            self.count_drive(drive);
+        }
+        let direct = self.disk.tier().map(|drives| drives.each().iter().all(|tier| tier.is_direct()));
         for (io, is_used) in [("direct", direct == Some(true)), ("page_cache", direct == Some(false))] {
             self.io.with_label_values(&[io]).set(i64::from(is_used));
         }
-        self.failed_segments.set(saturating(self.disk.held().failed_segments as u64));
+        let held = self.disk.held();
+        self.failed_segments.set(saturating(held.failed_segments as u64));
+        self.index.set(saturating(held.index_bytes as u64));
         let (stats, took) = self.disk.stats().unwrap_or_default();
         if let Some(took) = took {
             self.opening.set(took.as_secs_f64());
@@ -69,5 +82,16 @@ impl DiskWork {
             advance(&self.bytes.with_label_values(&[outcome]), bytes);
         }
         advance(&self.errors, stats.io_errors);
+    }
+
+    fn count_drive(&self, drive: &Drive) {
+        let path = &*drive.path().to_string_lossy();
+        let phase = drive.phase();
+        for each in Phase::ALL {
+            self.drive_phase.with_label_values(&[path, each.as_str()]).set(i64::from(each == phase));
+        }
+        self.drive_bytes.with_label_values(&[path]).set(saturating(drive.tier().map_or(0, |tier| tier.held().bytes)));
+        let (stats, _) = drive.stats().unwrap_or_default();
+        self.drive_wear.with_label_values(&[path]).set(saturating(stats.wear_bytes));
     }
 }

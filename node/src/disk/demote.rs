@@ -1,10 +1,10 @@
-//! The thread that writes to the disk tier: it takes what the arenas offer, applies the admission rule, and appends
+//! The thread that writes to a drive: it takes what the arenas offer, applies the admission rule, and appends
 //! blocks in batches. At the end, it saves what is left (`save.rs`).
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use prometheus::Histogram;
 use weft_store::disk::format::Space;
 use weft_store::disk::{Admission, Candidate, DiskBlock, DiskWriter};
@@ -12,6 +12,7 @@ use weft_store::{Arena, PinnedBlock};
 
 use super::Disk;
 use super::reads::WRITER;
+use super::wakeup::Duty;
 use crate::arenas::Arenas;
 use crate::metrics::{Demotions, advance};
 use crate::object::Objects;
@@ -31,64 +32,13 @@ const FAILED_PAUSE: Duration = Duration::from_secs(1);
 /// Most failures that lengthen the pause: it grows to half a minute.
 const FAILURES_COUNTED: u32 = 30;
 
-/// Most blocks of an arena in a batch.
-pub(super) fn batch_blocks(arena: &Arena) -> usize {
-    let bytes = arena.region().geometry().block_bytes;
-    usize::try_from((BATCH_BYTES / bytes).clamp(1, BATCH_BLOCKS)).unwrap_or(1)
-}
+/// One in so many slots of an arena may be pinned by the writers of all drives together: an eighth, as by one.
+const PINNED_SHARE: u64 = 8;
 
-/// Wakes the writer thread.
-#[derive(Debug, Default)]
-pub(crate) struct Wakeup {
-    state: Mutex<WakeupState>,
-    changed: Condvar,
-}
-
-#[derive(Debug, Default)]
-struct WakeupState {
-    woken: bool,
-    stopped: bool,
-}
-
-impl Wakeup {
-    /// Wakes the thread: there may be something to do.
-    pub(crate) fn wake(&self) {
-        self.state.lock().woken = true;
-        self.changed.notify_one();
-    }
-
-    pub(super) fn stop(&self) {
-        self.state.lock().stopped = true;
-        self.changed.notify_one();
-    }
-
-    /// Waits until woken, or for `at_most`; `false` once stopped.
-    fn wait(&self, at_most: Duration) -> bool {
-        let mut state = self.state.lock();
-        if !state.woken && !state.stopped {
-            self.changed.wait_for(&mut state, at_most);
-        }
-        state.woken = false;
-        !state.stopped
-    }
-
-    /// Waits for the whole `time`, unless stopped; `false` once stopped.
-    fn pause(&self, time: Duration) -> bool {
-        let until = Instant::now() + time;
-        let mut state = self.state.lock();
-        while !state.stopped && !self.changed.wait_until(&mut state, until).timed_out() {}
-        !state.stopped
-    }
-
-    fn is_stopped(&self) -> bool {
-        self.state.lock().stopped
-    }
-}
-
-/// What the writer thread needs to move blocks from host memory to disk.
+/// What the writer threads need to move blocks from host memory to disk.
 pub(crate) struct Demotes {
     pub(crate) arenas: Arc<Arenas>,
-    pub(crate) admission: Box<dyn Admission>,
+    pub(crate) admission: Mutex<Box<dyn Admission>>,
     pub(crate) metrics: Demotions,
     /// How long each batch takes.
     pub(crate) seconds: Histogram,
@@ -96,32 +46,40 @@ pub(crate) struct Demotes {
     pub(crate) objects: Option<Arc<Objects>>,
 }
 
-/// The thread's state.
-pub(super) struct Demoter {
-    pub(super) disk: Arc<Disk>,
+/// A thread's state.
+pub(super) struct Demoter<'a> {
+    pub(super) disk: &'a Disk,
+    pub(super) drive: usize,
     pub(super) writer: DiskWriter,
-    pub(super) demotes: Demotes,
+    pub(super) demotes: &'a Demotes,
 }
 
-impl Demoter {
-    /// Writes until it is stopped, or the tier is set aside.
+impl Demoter<'_> {
+    /// Writes until it is stopped, or the drive is set aside.
     pub(super) fn run(mut self) {
-        let wakeup = Arc::clone(&self.disk.wakeup);
+        let wakeup = &self.disk.wakeup;
         let mut failures = 0_u32;
-        while self.disk.tier().is_some() {
-            let (offered, failed) = self.round(&wakeup);
-            failures = if failed { (failures + 1).min(FAILURES_COUNTED) } else { 0 };
-            let goes_on = match (offered, failed) {
-                (_, true) => wakeup.pause(FAILED_PAUSE * failures),
-                (0, false) => wakeup.wait(LOOK_EVERY),
-                (_, false) => !wakeup.is_stopped(),
-            };
-            if !goes_on {
+        while self.is_in_use() {
+            let duty = wakeup.wait(self.drive, LOOK_EVERY);
+            if duty == Duty::Stop {
                 break;
             }
+            let faults = self.writer.tier().stats().faults();
+            if self.round(duty) {
+                failures = 0;
+                continue;
+            }
+            // If the device is not at fault, something has run out that may be back at any moment.
+            let is_at_fault = self.writer.tier().stats().faults() > faults;
+            failures = if is_at_fault { (failures + 1).min(FAILURES_COUNTED) } else { 1 };
+            if self.is_in_use() {
+                wakeup.pause(self.drive, FAILED_PAUSE * failures);
+            }
         }
-        if self.disk.tier().is_some() {
-            if let Some(ending) = self.disk.take_ending() {
+        wakeup.leave(self.drive);
+        if self.is_in_use() {
+            let ending = self.disk.ending.lock().clone();
+            if let Some(ending) = ending {
                 self.save(&ending);
             }
             self.write_tombstones();
@@ -132,43 +90,71 @@ impl Demoter {
         }
     }
 
-    /// Writes one batch of each arena. Returns how many blocks were offered, and whether the device failed.
-    fn round(&mut self, wakeup: &Wakeup) -> (usize, bool) {
-        let mut offered = 0;
-        let mut failed = !self.write_tombstones();
-        self.writer.tier().trim(&self.demotes.arenas.tenants());
-        let arenas = Arc::clone(&self.demotes.arenas);
-        for arena in arenas.all() {
-            if wakeup.is_stopped() {
-                break;
-            }
-            let (more, succeeded) = self.demote(&arena);
-            offered += more;
-            failed |= !succeeded;
-        }
-        advance(&self.demotes.metrics.missed, arenas.evicted().missed);
-        (offered, failed)
+    fn is_in_use(&self) -> bool {
+        self.disk.drives[self.drive].tier().is_some()
     }
 
-    /// Writes one batch of what an arena offers. Returns how many blocks were offered, and whether the device succeeded.
-    pub(super) fn demote(&mut self, arena: &Arc<Arena>) -> (usize, bool) {
-        let arenas = Arc::clone(&self.demotes.arenas);
-        let _descent = arenas.descent.lock();
-        let offers = arena.offers(batch_blocks(arena));
+    /// Looks after the drive, and writes one batch of each arena if it has the turn. Returns whether the device succeeded.
+    fn round(&mut self, duty: Duty) -> bool {
+        let mut succeeded = self.write_tombstones();
+        let arenas = &self.demotes.arenas;
+        let tenants = arenas.tenants();
+        let uses = self.disk.tier().map(|drives| drives.uses(&tenants)).unwrap_or_default();
+        self.writer.tier().trim(&tenants, &uses);
+        if duty != Duty::Offers {
+            return succeeded;
+        }
+        for arena in arenas.offering() {
+            if self.disk.wakeup.is_stopped() {
+                break;
+            }
+            let (offered, is_written) = self.demote(&arena, self.demotes.objects.as_deref());
+            succeeded &= is_written;
+            if offered > 0 {
+                self.disk.wakeup.wake();
+            }
+        }
+        // The lock keeps two writers from adding the same difference.
+        let _alone = self.demotes.admission.lock();
+        advance(&self.demotes.metrics.missed, arenas.evicted().missed);
+        succeeded
+    }
+
+    /// Most blocks of an arena in a batch.
+    pub(super) fn batch_blocks(&self, arena: &Arena) -> usize {
+        let geometry = arena.region().geometry();
+        let share = u64::from(geometry.slots) / PINNED_SHARE / self.disk.drives.len() as u64;
+        usize::try_from((BATCH_BYTES / geometry.block_bytes).min(share).clamp(1, BATCH_BLOCKS)).unwrap_or(1)
+    }
+
+    /// Writes one batch of what an arena offers, and offers it to `objects`. While the drive has unused room, it takes
+    /// every block. Returns how many blocks were offered, and whether the device succeeded.
+    pub(super) fn demote(&mut self, arena: &Arc<Arena>, objects: Option<&Objects>) -> (usize, bool) {
+        let Self { disk, demotes, .. } = *self;
+        let _descent = demotes.arenas.descent.read();
+        let offers = arena.offers(self.batch_blocks(arena));
         let offered = offers.len();
+        if offered == 0 {
+            return (0, true);
+        }
+        let has_room = self.writer.has_unused_room(offered as u64 * arena.region().geometry().block_bytes);
         let mut admitted = Vec::with_capacity(offered);
+        let mut claims = Vec::with_capacity(offered);
         for (candidate, pinned) in offers {
-            if let Some(objects) = &self.demotes.objects
+            if let Some(objects) = objects
                 && let Some(again) = arena.pin(&candidate.block)
             {
                 objects.offer(arena, &candidate, again);
             }
-            if self.writer.tier().contains(&candidate.block) {
-                self.demotes.metrics.present.inc();
-            } else if self.demotes.admission.admit(&candidate) {
+            let Some(claim) = disk.claim(&candidate.block) else {
+                demotes.metrics.present.inc();
+                continue;
+            };
+            if has_room || demotes.admission.lock().admit(&candidate) {
                 admitted.push((candidate, pinned));
+                claims.push(claim);
             } else {
-                self.demotes.metrics.unearned.inc();
+                demotes.metrics.unearned.inc();
             }
         }
         (offered, admitted.is_empty() || self.append(arena, admitted))
@@ -176,14 +162,23 @@ impl Demoter {
 
     /// Records removals on disk. Returns whether that succeeded.
     fn write_tombstones(&mut self) -> bool {
+        if self.writer.tier().settled(Duration::ZERO) {
+            return true;
+        }
         // This may reclaim a segment, and so rewrite blocks elsewhere on disk.
-        let _descent = self.demotes.arenas.descent.lock();
-        let outcome = self.disk.reads.watched(WRITER, || self.writer.write_tombstones());
-        self.disk.judge_write(self.writer.tier(), outcome.as_ref().ok().copied());
+        let _descent = self.demotes.arenas.descent.read();
+        let outcome = self.on_device(DiskWriter::write_tombstones);
+        self.disk.judge_write(self.drive, self.writer.tier(), outcome.as_ref().ok().copied());
         if let Err(error) = &outcome {
             tracing::warn!(%error, "removed blocks may return after a restart");
         }
         outcome.is_ok()
+    }
+
+    /// Runs a call that waits for the device. The other drives take the offers meanwhile.
+    fn on_device<T>(&mut self, call: impl FnOnce(&mut DiskWriter) -> T) -> T {
+        self.disk.wakeup.leave(self.drive);
+        self.disk.drives[self.drive].reads.watched(WRITER, || call(&mut self.writer))
     }
 
     fn append(&mut self, arena: &Arena, admitted: Vec<(Candidate, PinnedBlock)>) -> bool {
@@ -213,7 +208,7 @@ impl Demoter {
             })
             .collect();
         let timer = self.demotes.seconds.start_timer();
-        let outcome = self.disk.reads.watched(WRITER, || self.writer.append(&blocks));
+        let outcome = self.on_device(|writer| writer.append(&blocks));
         timer.observe_duration();
         // A caller that removed a block while it was being written did not find it on disk yet.
         let host = arena.tier();
@@ -222,7 +217,7 @@ impl Demoter {
         for (candidate, ..) in removed {
             self.writer.tier().remove(&candidate.block);
         }
-        self.disk.judge_write(self.writer.tier(), outcome.as_ref().ok().map(|done| done.stored));
+        self.disk.judge_write(self.drive, self.writer.tier(), outcome.as_ref().ok().map(|done| done.stored));
         match outcome {
             Ok(done) => {
                 self.demotes.metrics.stored.inc_by(done.stored as u64);

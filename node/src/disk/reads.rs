@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use weft_store::disk::DiskTier;
 
-use super::Disk;
-
-/// Threads that read: 16, the queue depth at which flash reaches its full speed with reads of whole blocks.
+/// Threads that read from a drive: 16, the queue depth at which flash reaches its full speed with reads of whole blocks.
 pub(super) const READERS: usize = 16;
 
 /// Reads that may be queued: 1,024, two prefixes of 512 blocks. Beyond that, a load gets only what is in memory.
@@ -118,17 +116,10 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Main loop of a reader thread.
-pub(super) fn read(disk: &Disk, queue: &Queue, reader: usize) {
-    loop {
-        // The thread that waits in recv() holds the lock; the others queue up behind it and take turns.
-        let job = queue.lock().recv();
-        let Ok(job) = job else { return };
-        // Without a tier, the job is dropped, which wakes whatever waits for it.
-        let Some(tier) = disk.tier() else { continue };
-        let went_well = disk.reads.watched(reader, || job(&tier));
-        disk.judge(&tier, went_well);
-    }
+/// The next read; `None` once the queue is closed.
+pub(super) fn next(queue: &Queue) -> Option<Job> {
+    // The thread that waits in recv() holds the lock; the others queue up behind it and take turns.
+    queue.lock().recv().ok()
 }
 
 impl fmt::Debug for Reads {
@@ -143,8 +134,8 @@ mod tests {
     use weft_types::ByteSize;
 
     use super::*;
-    use crate::disk::Phase;
     use crate::disk::start::options;
+    use crate::disk::{Drive, Phase};
 
     #[test]
     fn a_write_may_take_longer_than_a_read() {
@@ -190,9 +181,9 @@ mod tests {
             let device = Arc::new(FileDevice::open(folder.path()).unwrap());
             let (tier, _writer) =
                 DiskTier::open(device, options(size, "n1".parse().unwrap()), Box::new(|| {})).unwrap();
-            let disk = Disk::new(size, Arc::default(), reads, Arc::new(|| {}));
-            disk.open(tier, Duration::ZERO);
-            disk.takes_offers()
+            let drive = Drive::new(folder.path().into(), reads);
+            drive.open(tier, Duration::ZERO);
+            drive.takes_offers()
         };
         assert_eq!([WRITE_HANGS_AFTER / 2, WRITE_HANGS_AFTER].map(takes_after), [true, false]);
     }
@@ -202,7 +193,7 @@ mod tests {
         let phase_after = |time: Duration| {
             let (mut reads, _queue) = Reads::new();
             reads.clock = Instant::now() - time;
-            Disk::new(ByteSize::from_mib(16), Arc::default(), reads, Arc::new(|| {})).phase()
+            Drive::new("/drive".into(), reads).phase()
         };
         assert_eq!([OPENING_HANGS_AFTER / 2, OPENING_HANGS_AFTER].map(phase_after), [Phase::Opening, Phase::Hangs]);
     }

@@ -8,11 +8,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use weft_store::Arena;
-use weft_store::disk::{AdmitAll, Compression};
-use weft_types::{BlockHash, ByteSize};
+use weft_store::disk::Compression;
+use weft_types::ByteSize;
 
-use super::demote::{Demoter, batch_blocks};
+use super::demote::Demoter;
+use super::open_drives::OpenDrives;
 
 /// Share of the time that a stop has for new writes: three quarters. The rest is for the batch that is being written, and
 /// for sealing the last segment, of up to a GiB.
@@ -23,16 +25,27 @@ pub(super) struct Ending {
     /// The most valuable ones first.
     arenas: Vec<Arc<Arena>>,
     until: Instant,
+    saved: Mutex<Saved>,
+}
+
+/// What all drives together have saved.
+#[derive(Clone, Copy, Debug, Default)]
+struct Saved {
+    blocks: u64,
+    bytes: u64,
+    /// The gravest of all.
+    end: End,
 }
 
 /// Why no more was saved.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 enum End {
+    #[default]
     Done,
-    Late,
-    Full,
     /// Only for blocks that the admission rule did not accept.
     NoUnusedRoom,
+    Full,
+    Late,
     Failed,
 }
 
@@ -40,25 +53,32 @@ impl Ending {
     /// `within`: the time that the stop has.
     pub(super) fn new(arenas: Vec<Arc<Arena>>, within: Duration) -> Self {
         let (share, whole) = WRITES_SHARE;
-        Self { arenas, until: Instant::now() + within / whole * share }
+        Self { arenas, until: Instant::now() + within / whole * share, saved: Mutex::default() }
     }
 
-    /// Blocks that are in memory, and not on disk.
-    fn left(&self, is_on_disk: impl Fn(&BlockHash) -> bool) -> usize {
-        let mut left = 0;
+    /// Logs how much was saved to these drives, and how much is lost.
+    pub(super) fn log(&self, drives: &OpenDrives) {
+        let Saved { blocks: saved, bytes, end } = *self.saved.lock();
+        let bytes = ByteSize::from_bytes(bytes);
+        let mut lost = 0;
         for arena in &self.arenas {
             let blocks: Vec<_> = arena.tier().blocks().collect();
-            left += blocks.iter().filter(|block| !is_on_disk(block)).count();
+            lost += blocks.iter().filter(|block| !drives.contains(block)).count();
         }
-        left
+        if lost == 0 {
+            tracing::info!(saved, %bytes, "saved all of host memory that ends with this process to the disk tier");
+        } else if end == End::NoUnusedRoom {
+            tracing::info!(saved, %bytes, lost, "saved a part of host memory to the disk tier: {end}");
+        } else {
+            tracing::warn!(saved, %bytes, lost, "saved only a part of host memory to the disk tier: {end}");
+        }
     }
 }
 
-impl Demoter {
-    /// Saves what is left in host memory, and logs how much that was.
+impl Demoter<'_> {
+    /// Saves what is left in host memory, together with the other drives. Object storage gets none of it: its uploads
+    /// end with the node.
     pub(super) fn save(&mut self, ending: &Ending) {
-        // Object storage was offered what it takes before: its uploads end with the node.
-        self.demotes.objects = None;
         // There is little time, and flash is faster than one thread that compresses.
         self.writer.set_compression(Compression::Never);
         let before = self.writer.tier().stats();
@@ -66,32 +86,25 @@ impl Demoter {
             End::Done => self.save_others(ending),
             end => end,
         };
-        let (tier, now) = (Arc::clone(self.writer.tier()), self.writer.tier().stats());
-        let saved = now.stored_blocks - before.stored_blocks;
-        let bytes = ByteSize::from_bytes(now.stored_bytes - before.stored_bytes);
-        let left = ending.left(|block| tier.contains(block));
-        if left == 0 {
-            tracing::info!(saved, %bytes, "saved all of host memory that ends with this process to the disk tier");
-        } else if end == End::NoUnusedRoom {
-            tracing::info!(saved, %bytes, lost = left, "saved a part of host memory to the disk tier: {end}");
-        } else {
-            tracing::warn!(saved, %bytes, lost = left, "saved only a part of host memory to the disk tier: {end}");
-        }
+        let now = self.writer.tier().stats();
+        let mut saved = ending.saved.lock();
+        saved.blocks += now.stored_blocks - before.stored_blocks;
+        saved.bytes += now.stored_bytes - before.stored_bytes;
+        saved.end = saved.end.max(end);
     }
 
     /// Saves what nobody has requested yet.
     fn save_others(&mut self, ending: &Ending) -> End {
-        self.demotes.admission = Box::new(AdmitAll);
         for arena in &ending.arenas {
             arena.tier().offer_rest(true);
             loop {
                 if Instant::now() >= ending.until {
                     return End::Late;
                 }
-                if !self.writer.has_unused_room(batch_bytes(arena)) {
+                if !self.writer.has_unused_room(self.batch_bytes(arena)) {
                     return End::NoUnusedRoom;
                 }
-                match self.demote(arena) {
+                match self.demote(arena, None) {
                     (_, false) => return End::Failed,
                     (0, true) => break,
                     _ => {}
@@ -112,10 +125,10 @@ impl Demoter {
                         return End::Late;
                     }
                     // The last blocks would replace the first ones, which are worth more.
-                    if !self.writer.has_room(begun, batch_bytes(arena)) {
+                    if !self.writer.has_room(begun, self.batch_bytes(arena)) {
                         return End::Full;
                     }
-                    match self.demote(arena) {
+                    match self.demote(arena, None) {
                         (_, false) => return End::Failed,
                         (0, true) => break,
                         _ => {}
@@ -128,12 +141,12 @@ impl Demoter {
             }
         }
     }
-}
 
-/// Most bytes that the next batch of an arena has.
-fn batch_bytes(arena: &Arena) -> u64 {
-    let blocks = arena.tier().held().complete.min(batch_blocks(arena));
-    blocks as u64 * arena.region().geometry().block_bytes
+    /// Most bytes that the next batch of an arena has.
+    fn batch_bytes(&self, arena: &Arena) -> u64 {
+        let blocks = arena.tier().held().complete.min(self.batch_blocks(arena));
+        blocks as u64 * arena.region().geometry().block_bytes
+    }
 }
 
 impl fmt::Display for End {

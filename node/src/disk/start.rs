@@ -1,51 +1,47 @@
-//! Starts the disk tier, on a thread of its own. The node waits until the folder was opened, so that a wrong
+//! Starts the disk tier, each drive on a thread of its own. The node waits until the folders were opened, so that a wrong
 //! configuration fails the start, but it does not wait for a device that hangs, and starts without one that fails.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use rustix::io::Errno;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use weft_store::AtRestKeys;
 use weft_store::disk::format::StoreId;
 use weft_store::disk::{
-    Admission, AdmitAll, Compression, Device, DiskError, DiskOptions, DiskStats, DiskTier, FileDevice, FileDeviceError,
-    SeenTwice, blocks_max,
+    Compression, Device, DiskError, DiskOptions, DiskStats, DiskTier, FileDevice, FileDeviceError, INDEXED_BYTES,
+    Shortage,
 };
 use weft_types::{ByteSize, NodeId};
 
-use super::demote::{Demoter, Demotes, Wakeup};
-use super::reads::{READERS, Reads};
-use super::{Disk, reads};
-use crate::config::{DiskAdmission, DiskConfig};
+use super::demote::{Demoter, Demotes};
+use super::reads::{self, READERS, Reads};
+use super::{Disk, Drive, Wakeup};
+use crate::admission;
+use crate::arenas::beside_the_worker;
+use crate::config::DiskConfig;
 use crate::owner::{HostPlace, Owner, OwnerFault};
 use crate::tasks::Tasks;
 
-/// Assumed size of a block, for how many evicted ones to remember: 256 KiB. Smaller ones are forgotten sooner.
-const REMEMBERED_BLOCK: u64 = 256 << 10;
-
-/// Evicted blocks to remember: at least 64 Ki, which take 256 KiB of memory; at most 16 Mi, which take 64 MiB.
-const REMEMBERED: (u64, u64) = (64 << 10, 16 << 20);
-
-/// Memory for each of these, in bytes.
-const REMEMBERED_BYTES: u64 = 4;
-
-/// Assumed size of an engine's block, to estimate the memory of the index: 2 MiB. Smaller blocks need more memory.
-const USUAL_BLOCK: u64 = 2 << 20;
-
-/// Smallest size of a value of the Redis port on disk: two pages.
-const SMALLEST_BLOCK: u64 = 8 << 10;
-
-/// Memory that the index takes for each block at most, in bytes.
-const KNOWN_BYTES: u64 = 90;
+/// Memory that a drive takes besides its index: 64 MiB, for a batch that is encrypted or compressed, for compressed blocks
+/// that are read, and for its log of changes.
+const DRIVE_BYTES: u64 = 64 << 20;
 
 /// How much may be rewritten to keep used blocks when their segment is reclaimed: a quarter of the bytes stored.
 const REWRITE_PERCENT: u32 = 25;
 
 /// Opens the folder. Blocks the thread.
 pub(super) type Open = Box<dyn FnOnce() -> Result<Arc<dyn Device>, DiskFault> + Send>;
+
+/// A drive that is still to be opened.
+pub(super) struct Folder {
+    pub(super) path: PathBuf,
+    pub(super) open: Open,
+    pub(super) options: DiskOptions,
+}
 
 /// Why the disk tier cannot be started, which keeps the node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -83,68 +79,64 @@ impl DiskFault {
             _ => false,
         }
     }
-}
 
-/// Refuses a size that does not suit a new store. Leaves the folder alone: opening it would create it.
-pub(crate) fn check(config: &DiskConfig, owner: NodeId) -> Result<(), DiskFault> {
-    options(config.size, owner).check_new()?;
-    Ok(())
-}
-
-/// Memory that the tier takes for its index and for the blocks that it remembers. `has_values`: it also stores the
-/// values of the Redis port, which may be small.
-pub(crate) fn memory(config: &DiskConfig, has_values: bool) -> u64 {
-    let blocks = match has_values {
-        true => (config.size.bytes() / SMALLEST_BLOCK).min(blocks_max(config.size)),
-        false => usual_blocks(config.size),
-    };
-    blocks * KNOWN_BYTES + admission_memory(config.admission, config.size)
-}
-
-/// Number of blocks in a tier of this size, if they are of the usual size.
-pub(crate) fn usual_blocks(size: ByteSize) -> u64 {
-    size.bytes() / USUAL_BLOCK
-}
-
-/// Memory that [`admission`] takes.
-pub(crate) fn admission_memory(which: DiskAdmission, size: ByteSize) -> u64 {
-    match which {
-        DiskAdmission::All => 0,
-        DiskAdmission::SeenTwice => remembered(size) * REMEMBERED_BYTES,
+    /// Whether a drive that was taken out may have caused it: its mount point is then missing, or not writable.
+    fn may_be_of_device(&self) -> bool {
+        let Self::Folder { source: FileDeviceError::Io { source, .. }, .. } = self else { return false };
+        !matches!(Shortage::of(source), Some(Shortage::Files | Shortage::Memory))
     }
 }
 
-/// Who the tier's folder has to belong to, unless it is new.
+/// Refuses a size that does not suit a new store. Leaves the folders alone: opening them would create them.
+pub(crate) fn check(config: &DiskConfig, owner: NodeId) -> Result<(), DiskFault> {
+    options(size_of_each(config), owner).check_new()?;
+    Ok(())
+}
+
+/// Memory that the tier takes besides its index.
+pub(crate) fn memory(config: &DiskConfig) -> u64 {
+    config.path.len() as u64 * DRIVE_BYTES + admission::memory(config.admission, config.size)
+}
+
+fn size_of_each(config: &DiskConfig) -> ByteSize {
+    ByteSize::from_bytes(config.size.bytes() / config.path.len() as u64)
+}
+
+/// Who the tier's folders have to belong to, unless they are new, and whose keys their blocks are encrypted with.
 pub(crate) struct Owners {
     pub(crate) node: NodeId,
     pub(crate) cluster: Owner,
+    pub(crate) keys: Option<Arc<AtRestKeys>>,
 }
 
-/// Starts the tier's threads, which end with the node. `changed` is called whenever there is something to report.
+/// Starts the tier's threads, which end with the node. The indexes of all drives together may take `index_memory`.
+/// `changed` is called whenever there is something to report.
 pub(crate) async fn start(
     config: &DiskConfig,
-    Owners { node, cluster }: Owners,
-    keys: Option<Arc<AtRestKeys>>,
+    Owners { node, cluster, keys }: Owners,
+    index_memory: u64,
     wakeup: Arc<Wakeup>,
     demotes: Demotes,
     changed: Arc<dyn Fn() + Send + Sync>,
     tasks: &Tasks,
 ) -> Result<Arc<Disk>, DiskFault> {
-    let options = DiskOptions { keys, ..options(config.size, node) };
-    let place = HostPlace::disk(&config.path);
-    let open = move || {
-        // Before the lock, which a daemon of another cluster may hold.
-        cluster.check(&place).map_err(|fault| owner_fault(&place, fault))?;
-        let device = FileDevice::open(place.path())
-            .map_err(|source| DiskFault::Folder { path: place.path().to_owned(), source })?;
-        cluster.claim(&place).map_err(|fault| owner_fault(&place, fault))?;
-        Ok(Arc::new(device) as Arc<dyn Device>)
-    };
-    let (reads, queue) = Reads::new();
-    let disk = Arc::new(Disk::new(config.size, wakeup, reads, changed));
-    let fault = run(&disk, queue, Box::new(open), options, demotes, tasks)?;
-    opened(fault).await?;
-    Ok(disk)
+    let blocks_max = index_memory / INDEXED_BYTES / config.path.len() as u64;
+    let mut folders = Vec::new();
+    for path in config.path.iter() {
+        let options = DiskOptions { keys: keys.clone(), blocks_max, ..options(size_of_each(config), node.clone()) };
+        let place = HostPlace::disk(path);
+        let cluster = cluster.clone();
+        let open = move || {
+            // Before the lock, which a daemon of another cluster may hold.
+            cluster.check(&place).map_err(|fault| owner_fault(&place, fault))?;
+            let device = FileDevice::open(place.path())
+                .map_err(|source| DiskFault::Folder { path: place.path().to_owned(), source })?;
+            cluster.claim(&place).map_err(|fault| owner_fault(&place, fault))?;
+            Ok(Arc::new(device) as Arc<dyn Device>)
+        };
+        folders.push(Folder { path: path.clone(), open: Box::new(open), options });
+    }
+    run(config.size, folders, wakeup, demotes, changed, tasks).await
 }
 
 /// A device that fails may do so when the owner of the folder is read.
@@ -158,23 +150,12 @@ fn owner_fault(place: &HostPlace, fault: OwnerFault) -> DiskFault {
     }
 }
 
-/// The admission rule for a tier of this size.
-pub(crate) fn admission(which: DiskAdmission, size: ByteSize) -> Box<dyn Admission> {
-    match which {
-        DiskAdmission::All => Box::new(AdmitAll),
-        DiskAdmission::SeenTwice => Box::new(SeenTwice::new(usize::try_from(remembered(size)).unwrap_or(usize::MAX))),
-    }
-}
-
-fn remembered(size: ByteSize) -> u64 {
-    (size.bytes() / REMEMBERED_BLOCK).clamp(REMEMBERED.0, REMEMBERED.1)
-}
-
 pub(super) fn options(size: ByteSize, owner: NodeId) -> DiskOptions {
     DiskOptions {
         owner,
         fresh_id: StoreId(rand::random()),
         size,
+        blocks_max: u64::MAX,
         segment_bytes: None,
         keys: None,
         rewrite_percent: REWRITE_PERCENT,
@@ -182,64 +163,91 @@ pub(super) fn options(size: ByteSize, owner: NodeId) -> DiskOptions {
     }
 }
 
-/// Waits until the folder is open, or has failed to. Does not wait for one that hangs.
-pub(super) async fn opened(fault: oneshot::Receiver<DiskFault>) -> Result<(), DiskFault> {
-    match timeout(HostPlace::ANSWERS_WITHIN, fault).await {
-        Ok(Ok(fault)) => return Err(fault),
-        // The sender was dropped: the folder is open.
-        Ok(Err(_)) => {}
-        Err(_) => tracing::warn!(
-            "the file system of the disk tier does not answer: the node serves without the tier until it does"
-        ),
-    }
-    Ok(())
-}
-
-/// Starts the threads. An error of the folder is sent to the receiver, or logged if that was dropped.
-pub(super) fn run(
-    disk: &Arc<Disk>,
-    queue: reads::Queue,
-    open: Open,
-    options: DiskOptions,
+/// Starts the threads, and waits until each folder is open, or has failed to. Does not wait for one that hangs.
+pub(super) async fn run(
+    capacity: ByteSize,
+    folders: Vec<Folder>,
+    wakeup: Arc<Wakeup>,
     demotes: Demotes,
+    changed: Arc<dyn Fn() + Send + Sync>,
     tasks: &Tasks,
-) -> Result<oneshot::Receiver<DiskFault>, DiskFault> {
+) -> Result<Arc<Disk>, DiskFault> {
+    let mut drives = Vec::new();
+    let mut queues = Vec::new();
+    for folder in &folders {
+        let (reads, queue) = Reads::new();
+        drives.push(Drive::new(folder.path.clone(), reads));
+        queues.push(queue);
+    }
+    let disk = Arc::new(Disk::new(capacity, drives, wakeup, changed));
     // Each thread holds a sender. Nothing is ever sent: the receiver notices when all of them are dropped.
     let (alive, mut gone) = mpsc::channel::<()>(1);
-    let thread = |name: String, body: Box<dyn FnOnce() + Send>| {
-        let alive = alive.clone();
-        let started = std::thread::Builder::new().name(name).spawn(move || {
-            body();
-            drop(alive);
-        });
-        started.map(drop).map_err(DiskFault::Thread)
-    };
-    for reader in 0..READERS {
-        let disk = Arc::clone(disk);
-        let queue = Arc::clone(&queue);
-        thread(format!("weft-disk-{reader}"), Box::new(move || reads::read(&disk, &queue, reader)))?;
-    }
-    let (failed, fault) = oneshot::channel();
-    let writes = Arc::clone(disk);
-    let write = move || {
-        write(&writes, open, options, demotes, failed);
-        writes.close();
-    };
-    thread("weft-disk-write".into(), Box::new(write))?;
-    tasks.spawn(Arc::clone(disk).watch());
-    let stopped = Arc::clone(disk);
+    let stopped = Arc::clone(&disk);
     let stop = tasks.stop.clone();
     tasks.tracker.spawn(async move {
         stop.cancelled().await;
         stopped.stop();
-        drop(stopped);
         // A drain waits for this, within its time. A device that hangs is left to the kernel.
         gone.recv().await;
+        beside_the_worker(|| stopped.close());
     });
-    Ok(fault)
+    let thread = |name: String, body: Box<dyn FnOnce(&Disk) + Send>| {
+        let alive = alive.clone();
+        let disk = Arc::clone(&disk);
+        let started = std::thread::Builder::new().name(name).spawn(move || {
+            body(&disk);
+            drop((disk, alive));
+        });
+        started.map(drop).map_err(DiskFault::Thread)
+    };
+    let demotes = Arc::new(demotes);
+    let mut faults = Vec::new();
+    for (drive, (folder, queue)) in folders.into_iter().zip(queues).enumerate() {
+        for reader in 0..READERS {
+            let queue = Arc::clone(&queue);
+            thread(format!("weft-disk{drive}-{reader}"), Box::new(move |disk| read(disk, drive, &queue, reader)))?;
+        }
+        let (failed, fault) = oneshot::channel();
+        let demotes = Arc::clone(&demotes);
+        thread(format!("weft-disk{drive}-write"), Box::new(move |disk| write(disk, drive, folder, &demotes, failed)))?;
+        faults.push(timeout(HostPlace::ANSWERS_WITHIN, fault));
+        tasks.spawn(Arc::clone(&disk).watch(drive));
+    }
+    let mut failed = Vec::new();
+    for (drive, fault) in join_all(faults).await.into_iter().enumerate() {
+        match fault {
+            Ok(Ok(fault)) => failed.push((drive, fault)),
+            // The sender was dropped: the folder is open.
+            Ok(Err(_)) => {}
+            Err(_) => tracing::warn!(drive = %disk.drives[drive].path().display(),
+                "the file system of the disk tier does not answer: the node serves without the drive until it does"),
+        }
+    }
+    // If other folders can be opened, the configuration is not what is wrong.
+    let has_others = failed.len() < disk.drives.len();
+    for (drive, fault) in failed {
+        if !(fault.is_of_device() || has_others && fault.may_be_of_device()) {
+            return Err(fault);
+        }
+        go_without(&disk, drive, &fault);
+    }
+    Ok(disk)
 }
 
-fn write(disk: &Arc<Disk>, open: Open, options: DiskOptions, demotes: Demotes, failed: oneshot::Sender<DiskFault>) {
+/// Main loop of a reader thread.
+fn read(disk: &Disk, drive: usize, queue: &reads::Queue, reader: usize) {
+    while let Some(job) = reads::next(queue) {
+        // Without a store, the job is dropped, which wakes whatever waits for it.
+        let Some(tier) = disk.drives[drive].tier() else { continue };
+        let went_well = disk.drives[drive].reads.watched(reader, || job(&tier));
+        disk.judge(drive, &tier, went_well);
+    }
+}
+
+/// Opens a drive and writes to it. An error of the folder is sent to `failed`, or logged if nobody waits for it any more.
+fn write(disk: &Disk, drive: usize, folder: Folder, demotes: &Demotes, failed: oneshot::Sender<DiskFault>) {
+    let Folder { path, open, options } = folder;
+    let _in_logs = tracing::error_span!("drive", path = %path.display()).entered();
     let begun = Instant::now();
     let opened = open().and_then(|device| {
         options.check(&*device)?;
@@ -247,10 +255,9 @@ fn write(disk: &Arc<Disk>, open: Open, options: DiskOptions, demotes: Demotes, f
     });
     let device = match opened {
         Ok(device) => device,
-        Err(fault) if fault.is_of_device() => return go_without(disk, &fault),
         Err(fault) => {
             if let Err(fault) = failed.send(fault) {
-                go_without(disk, &fault);
+                go_without(disk, drive, &fault);
             }
             return;
         }
@@ -259,14 +266,14 @@ fn write(disk: &Arc<Disk>, open: Open, options: DiskOptions, demotes: Demotes, f
     let changed = Arc::clone(&disk.changed);
     match DiskTier::open(device, options, Box::new(move || changed())) {
         Ok((tier, writer)) => {
-            disk.open(tier, begun.elapsed());
-            Demoter { disk: Arc::clone(disk), writer, demotes }.run();
+            disk.open(drive, tier, begun.elapsed());
+            Demoter { disk, drive, writer, demotes }.run();
         }
-        Err(error) => go_without(disk, &error.into()),
+        Err(error) => go_without(disk, drive, &error.into()),
     }
 }
 
-fn go_without(disk: &Disk, fault: &DiskFault) {
-    tracing::error!(%fault, "the node continues without its disk tier: repair the disk, then restart the node");
-    disk.set_aside(DiskStats::default());
+fn go_without(disk: &Disk, drive: usize, fault: &DiskFault) {
+    tracing::error!(%fault, "the node continues without this drive: repair it, then restart the node");
+    disk.set_aside(drive, DiskStats::default());
 }

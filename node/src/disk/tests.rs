@@ -1,6 +1,8 @@
 //! A tier on a device that fails, hangs, or is full: blocks that it cannot deliver are misses, and no load waits longer
 //! than its deadline.
 
+mod drives;
+
 use std::io::{self, IoSlice, IoSliceMut};
 use std::path::Path;
 use std::sync::atomic::AtomicU8;
@@ -21,6 +23,7 @@ use crate::arenas::{ArenaLease, Arenas};
 use crate::clear::{ClearRequest, ClearResponse, Dropped, drop_blocks};
 use crate::fetch::{FetchTimeouts, Fetcher, Limits};
 use crate::fixtures::{BLOCK_BYTES, LONG, bytes_of, contract, prefix, store};
+use crate::limits::shortfalls;
 use crate::metrics::Metrics;
 use crate::tasks::Tasks;
 use crate::tiers::Tiers;
@@ -50,6 +53,7 @@ enum Hangs {
 const WORKS: u8 = 0;
 const FAILS: u8 = 1;
 const FULL: u8 = 2;
+const NO_FILES: u8 = 3;
 
 impl FlakyDevice {
     fn set_mode(&self, mode: u8) {
@@ -76,6 +80,7 @@ impl FlakyDevice {
         match self.mode.load(Ordering::SeqCst) {
             FAILS => Err(io::Error::other("input/output error")),
             FULL => Err(io::ErrorKind::StorageFull.into()),
+            NO_FILES => Err(Errno::MFILE.into()),
             _ => Ok(()),
         }
     }
@@ -122,15 +127,20 @@ impl Device for FlakyDevice {
 
 /// A node's memory and disk, without the rest of it.
 struct World {
+    /// That of the first drive.
     device: Arc<FlakyDevice>,
+    devices: Vec<Arc<FlakyDevice>>,
     disk: Arc<Disk>,
     arenas: Arc<Arenas>,
     lease: ArenaLease,
     fetcher: Arc<Fetcher>,
     metrics: Metrics,
     tasks: Tasks,
-    _folder: TempDir,
+    _folder: Arc<TempDir>,
 }
+
+/// What happens before a drive is opened.
+type Before = Box<dyn FnOnce() -> Result<(), DiskFault> + Send>;
 
 impl World {
     async fn new(mode: u8) -> Self {
@@ -149,38 +159,56 @@ impl World {
         admission: Box<dyn Admission>,
         before: impl FnOnce() -> Result<(), DiskFault> + Send + 'static,
     ) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let files = FileDevice::open(folder.path()).unwrap();
-        let hangs = Mutex::new(Hangs::Nothing);
-        let goes_on = Condvar::new();
-        let device = Arc::new(FlakyDevice { files, mode: AtomicU8::new(mode), hangs, goes_on });
-        let wakeup = Arc::<Wakeup>::default();
+        Self::of_drives(&Arc::new(tempfile::tempdir().unwrap()), mode, admission, vec![(0, Box::new(before))]).await
+    }
+
+    /// With the drives of these numbers in a folder, each of 16 MiB.
+    async fn on(folder: &Arc<TempDir>, drives: &[u8]) -> Self {
+        let drives = drives.iter().map(|drive| (*drive, Box::new(|| Ok(())) as Before)).collect();
+        let world = Self::of_drives(folder, WORKS, Box::new(AdmitAll), drives).await;
+        until(|| world.disk.phase() == Phase::Open).await;
+        world
+    }
+
+    async fn of_drives(
+        folder: &Arc<TempDir>,
+        mode: u8,
+        admission: Box<dyn Admission>,
+        drives: Vec<(u8, Before)>,
+    ) -> Self {
+        let size = ByteSize::from_mib(16);
+        let mut devices = Vec::new();
+        let mut folders = Vec::new();
+        for (drive, before) in drives {
+            let path = folder.path().join(drive.to_string());
+            let files = FileDevice::open(&path).unwrap();
+            let hangs = Mutex::new(Hangs::Nothing);
+            let device = Arc::new(FlakyDevice { files, mode: AtomicU8::new(mode), hangs, goes_on: Condvar::new() });
+            devices.push(Arc::clone(&device));
+            let open = Box::new(move || before().map(|()| device as Arc<dyn Device>));
+            folders.push(start::Folder { path, open, options: start::options(size, "n1".parse().unwrap()) });
+        }
+        let wakeup = Arc::new(Wakeup::new(folders.len()));
         let memory = ByteSize::from_mib(2);
         let wakes = Arc::clone(&wakeup);
         let arenas = Arenas::new(MemoryBudget::new(memory), memory, Arc::new(move || wakes.wake()), true);
         let metrics = Metrics::register(&Registry::new());
         let tasks = Tasks::default();
-        let (reads, queue) = Reads::new();
-        let size = ByteSize::from_mib(16);
-        let disk = Arc::new(Disk::new(size, wakeup, reads, Arc::new(|| {})));
-        let options = start::options(size, "n1".parse().unwrap());
         let demotes = Demotes {
             arenas: Arc::clone(&arenas),
-            admission,
+            admission: Mutex::new(admission),
             metrics: metrics.demotions.clone(),
             seconds: metrics.operations.disk_write.clone(),
             objects: None,
         };
-        let device_too: Arc<dyn Device> = Arc::<FlakyDevice>::clone(&device);
-        let open = move || before().map(|()| device_too);
-        let wrong = start::run(&disk, queue, Box::new(open), options, demotes, &tasks).unwrap();
-        start::opened(wrong).await.unwrap();
+        let disk = start::run(size, folders, wakeup, demotes, Arc::new(|| {}), &tasks).await.unwrap();
         let lease = arenas.attach(&contract(BLOCK_BYTES), &[]).unwrap();
         arenas.ready(&lease).await;
         let timeouts = FetchTimeouts { fetch: LONG, lookup: LONG, pause: LONG };
         let tracker = tasks.tracker.clone();
         let fetcher = Fetcher::new(Some(Arc::clone(&disk)), None, None, timeouts, metrics.clone(), tracker);
-        Self { device, disk, arenas, lease, fetcher, metrics, tasks, _folder: folder }
+        let device = Arc::clone(&devices[0]);
+        Self { device, devices, disk, arenas, lease, fetcher, metrics, tasks, _folder: Arc::clone(folder) }
     }
 
     /// Stores blocks and loads them again.
@@ -420,7 +448,7 @@ async fn blocks_being_written_to_disk_are_cleared_too() {
     world.device.hang(Hangs::Writes);
     world.store(&prefix(20));
     until(|| world.lease.tier().held().pinned > 0).await;
-    assert!(world.arenas.descent.try_lock().is_none(), "clearing waits for the current write");
+    assert!(world.arenas.descent.try_write().is_none(), "clearing waits for the current write");
     let clearing = tokio::task::spawn_blocking(world.clear());
     world.device.hang(Hangs::Nothing);
     assert_eq!(clearing.await.unwrap().held, 0);
@@ -452,12 +480,12 @@ async fn clearing_waits_until_removals_are_recorded() {
     let world = World::new(WORKS).await;
     let blocks = prefix(2);
     world.put_on_disk(&blocks).await;
-    let tier = world.disk.tier().unwrap();
+    let tier = world.disk.drives[0].tier().unwrap();
     let written = tier.stats().written_bytes;
     world.device.hang(Hangs::Writes);
     assert!(tier.remove(&blocks[0]));
     until(|| tier.stats().written_bytes > written).await;
-    assert!(world.arenas.descent.try_lock().is_none(), "recording removals may move blocks");
+    assert!(world.arenas.descent.try_write().is_none(), "recording removals may move blocks");
     let clearing = tokio::task::spawn_blocking(world.clear());
     world.device.hang(Hangs::Nothing);
     assert_eq!(clearing.await.unwrap(), ClearResponse { removed: 1, leased: 0, held: 0 });
@@ -533,4 +561,43 @@ async fn a_node_that_stops_does_not_wait_for_a_device_that_refuses_writes() {
     world.disk.save_at_stop(world.arenas.all(), LONG);
     world.end().await;
     assert_eq!((tier.held().blocks, failed.get() > 0), (0, true));
+}
+
+#[tokio::test]
+async fn blocks_that_nobody_requested_are_written_until_the_disk_is_full() {
+    let world = World::with(WORKS, Box::new(SeenTwice::new(1024)), || Ok(())).await;
+    let demotions = &world.metrics.demotions;
+    let mut blocks = prefix(100_000).into_iter();
+    while demotions.unearned.get() == 0 {
+        store(&world.lease, &[blocks.next().unwrap()]);
+        sleep(Duration::from_micros(100)).await;
+    }
+    let (stats, _) = world.disk.stats().unwrap();
+    assert!(stats.stored_bytes > 6 << 20 && stats.evicted_blocks == 0, "{stats:?}");
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_lack_of_file_descriptors_is_reported_and_does_not_end_the_tier() {
+    let world = World::new(WORKS).await;
+    let blocks = prefix(20);
+    world.put_on_disk(&blocks).await;
+    world.device.set_mode(NO_FILES);
+    assert_eq!(world.load(&blocks, LONG).await, 0);
+    until(|| world.disk.stats().unwrap().0.io_errors == 20).await;
+    assert_eq!(world.disk.phase(), Phase::Open);
+    world.device.set_mode(WORKS);
+    until(|| world.fetcher.flights().is_empty()).await;
+    assert_eq!(world.load(&blocks, LONG).await, 20);
+    world.end().await;
+
+    let world = World::new(NO_FILES).await;
+    let tiers = Tiers { arenas: Arc::clone(&world.arenas), disk: Some(Arc::clone(&world.disk)), objects: None };
+    world.store(&blocks[..1]);
+    until(|| world.metrics.demotions.failed.get() == 1).await;
+    assert!(shortfalls(&tiers).all[0].remedy.contains("LimitNOFILE"));
+    world.device.set_mode(WORKS);
+    world.put_on_disk(&blocks[1..2]).await;
+    assert_eq!(shortfalls(&tiers).all, []);
+    world.end().await;
 }

@@ -4,6 +4,7 @@
 //! therefore hold nothing else: a slot is reserved only when its read begins, and blocks that have landed are unpinned
 //! once the device hangs.
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -91,15 +92,17 @@ impl Fetcher {
             timer: ReadTimer::start(&self.disk_pace, &self.metrics.operations.disk_read),
             _done: done,
         });
+        let mut drives = HashSet::new();
         for block in flight.blocks() {
             let promotion = Promotion { batch: Arc::clone(&batch), block: *block };
-            if !disk.read(move |tier| promotion.run(tier)) {
-                self.metrics.promotions.busy.inc();
+            match disk.read(block, move |tier| promotion.run(tier)) {
+                Some(drive) => _ = drives.insert(drive),
+                None => self.metrics.promotions.busy.inc(),
             }
         }
         let disk = Arc::clone(disk);
         self.tasks.spawn(async move {
-            disk.await_reads(all_done).await;
+            disk.await_reads(&drives, all_done).await;
             drop(flight);
         });
     }
@@ -133,9 +136,9 @@ impl Fetcher {
         computed
     }
 
-    /// Whether a flight is worth waiting for: not if it reads from a disk that hangs.
-    pub(super) fn may_land(&self, flight: &Shared) -> bool {
-        flight.source() != Source::Disk || self.disk.as_ref().is_none_or(|disk| !disk.hangs())
+    /// Whether a block of a flight is worth waiting for: not if it is read from a drive that hangs.
+    pub(super) fn may_land(&self, flight: &Shared, block: &BlockHash) -> bool {
+        flight.source() != Source::Disk || self.disk.as_ref().is_none_or(|disk| !disk.hangs_on(block))
     }
 
     /// Pins the landed blocks that continue the run, and returns how many there are.

@@ -8,7 +8,7 @@ by_label! {
         stored,
         /// The block was on disk already.
         present,
-        /// The block was not seen twice.
+        /// The block was not seen twice, and the drive has no unused room.
         unearned,
         /// The block does not fit into a segment.
         refused,

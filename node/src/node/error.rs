@@ -45,6 +45,14 @@ pub enum BindError {
         /// Size as configured.
         asked: ByteSize,
     },
+    /// An index has too little memory to be of use, or more than there is.
+    #[error("{setting} is {asked}: expected at least 1MiB, and no more than the host has")]
+    IndexMemory {
+        /// Name of the setting.
+        setting: &'static str,
+        /// Size as configured.
+        asked: ByteSize,
+    },
     /// More host memory than the host has.
     #[error(
         "host_memory is {asked}, but this host has only {}: leave some for the engines and the system",
@@ -142,6 +150,7 @@ impl Fault for BindError {
             Self::NoIdentity
             | Self::WrongIdentity { .. }
             | Self::LittleMemory { .. }
+            | Self::IndexMemory { .. }
             | Self::HostMemory { .. }
             | Self::GroupMemory { .. }
             | Self::OldKernel { .. }

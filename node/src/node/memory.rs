@@ -8,20 +8,27 @@
 use weft_attach::can_populate;
 use weft_types::ByteSize;
 
+use super::indexes::{self, Indexes};
 use super::tiers::for_engines;
 use super::{BindError, cgroup};
 use crate::config::Config;
 use crate::{disk, object, resp, serve};
 
-/// Memory that the node takes without any optional parts, in addition to host memory: some 30 MiB, and as much again
-/// when it is busy.
-const OWN_BYTES: u64 = 64 << 20;
+/// Memory that the node takes without any optional parts, in addition to host memory: some 30 MiB, and more when it
+/// is busy.
+const OWN_BYTES: u64 = 48 << 20;
+
+/// The index of host memory takes one in so many of its bytes: 256 bytes for a block of 512 KiB.
+const HOST_INDEX_SHARE: u64 = 2048;
+
+/// Least memory that is counted for that index.
+const HOST_INDEX_BYTES_MIN: u64 = 16 << 20;
 
 /// Regions have whole huge pages.
 const HUGE_PAGE: u64 = 2 << 20;
 
-/// Refuses a configuration that needs too much memory.
-pub(super) fn check(config: &Config) -> Result<(), BindError> {
+/// Refuses a configuration that needs too much memory. Returns how much of it the indexes may take.
+pub(super) fn check(config: &Config) -> Result<Indexes, BindError> {
     let host = rustix::system::sysinfo();
     let unit = u64::from(host.mem_unit.max(1));
     let total = ByteSize::from_bytes(host.totalram.saturating_mul(unit));
@@ -31,15 +38,29 @@ pub(super) fn check(config: &Config) -> Result<(), BindError> {
     if let Some((setting, asked)) = sizes.into_iter().find(|(_, size)| size.bytes() < HUGE_PAGE) {
         return Err(BindError::LittleMemory { setting, asked });
     }
+    let set = [
+        ("disk.index_memory", config.disk.as_ref().and_then(|disk| disk.index_memory)),
+        ("object.index_memory", config.object.as_ref().and_then(|object| object.index_memory)),
+    ];
+    for (setting, asked) in set {
+        if let Some(asked) = asked.filter(|asked| !(indexes::BYTES_MIN..=total.bytes()).contains(&asked.bytes())) {
+            return Err(BindError::IndexMemory { setting, asked });
+        }
+    }
     if asked > total {
         return Err(BindError::HostMemory { asked, total });
     }
     let region = config.contract_memory.unwrap_or(left).bytes();
     let huge = on_huge_pages(cgroup::huge_pages(), region, asked.bytes() - left.bytes());
-    let beside = beside(config);
+    let beside = beside(config, Indexes::least(config));
+    let mut spare = u64::MAX;
     if let Some((limit, group)) = cgroup::tightest() {
-        match fit(asked.bytes() + sum(&beside), huge, limit.bytes(), can_populate()) {
-            Fit::Yes => {}
+        let all = asked.bytes() + sum(&beside);
+        match fit(all, huge, limit.bytes(), can_populate()) {
+            Fit::Yes => {
+                let outside = if can_populate() { huge.min(asked.bytes()) } else { 0 };
+                spare = limit.bytes().saturating_sub(all - outside);
+            }
             Fit::No => return Err(BindError::GroupMemory { asked, beside, limit, group }),
             Fit::NeedsHugePages => {
                 let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
@@ -49,7 +70,21 @@ pub(super) fn check(config: &Config) -> Result<(), BindError> {
     }
     match config.contract_memory {
         Some(asked) if asked > left => Err(BindError::ContractMemory { asked, left }),
-        _ => Ok(()),
+        _ => Ok(Indexes::within(config, spare)),
+    }
+}
+
+/// Logs how much memory the node may take, and whether its limit leaves the indexes less than they could use.
+pub(super) fn log_needs(config: &Config, indexes: Indexes) {
+    let in_all = |indexes| ByteSize::from_bytes(config.host_memory.bytes() + sum(&beside(config, indexes)));
+    let mib = |bytes: u64| ByteSize::from_mib(bytes >> 20);
+    let memory = in_all(indexes);
+    tracing::info!(%memory, disk_index = %mib(indexes.disk), object_index = %mib(indexes.object),
+        "the node takes at most this much memory");
+    let wanted = Indexes::wanted(config);
+    if indexes != wanted {
+        tracing::info!(needed = %in_all(wanted),
+            "the memory limit leaves the indexes less than their default: small blocks may not fill the tiers");
     }
 }
 
@@ -87,12 +122,12 @@ fn fit(all: u64, huge: u64, limit: u64, can_populate: bool) -> Fit {
 }
 
 /// Memory that may be taken in addition to host memory, by the node itself and for each setting.
-fn beside(config: &Config) -> Vec<(&'static str, ByteSize)> {
+fn beside(config: &Config, indexes: Indexes) -> Vec<(&'static str, ByteSize)> {
     let for_peers = if config.identity.is_some() { serve::memory() } else { 0 };
     let parts = [
-        ("itself", Some(OWN_BYTES)),
-        ("for disk", config.disk.as_ref().map(|disk| disk::memory(disk, config.resp.is_some()) + for_peers)),
-        ("for object", config.object.as_ref().map(object::memory)),
+        ("itself", Some(OWN_BYTES + (config.host_memory.bytes() / HOST_INDEX_SHARE).max(HOST_INDEX_BYTES_MIN))),
+        ("for disk", config.disk.as_ref().map(|disk| disk::memory(disk) + indexes.disk + for_peers)),
+        ("for object", config.object.as_ref().map(|object| object::memory(object) + indexes.object)),
         ("for resp", config.resp.as_ref().map(resp::memory)),
     ];
     let mut set = Vec::new();
@@ -119,7 +154,7 @@ mod tests {
     use weft_service::config::IdentityFiles;
 
     use super::*;
-    use crate::{DiskAdmission, DiskConfig, ObjectConfig, RespConfig};
+    use crate::{DiskConfig, Folders, ObjectConfig, RespConfig};
 
     #[test]
     fn a_region_that_does_not_fit_on_the_huge_pages_takes_none() {
@@ -146,20 +181,41 @@ mod tests {
         assert!(message.contains("5.10.0-28-amd64") && message.contains("5.14"), "{message}");
     }
 
+    /// A node with every part, and tiers of these sizes.
+    fn with_all(host_gib: u64, drives: usize, disk_gib: u64, object_gib: u64) -> Config {
+        let mut config = Config::new("n1".parse().unwrap());
+        let gib = |gib: u64| ByteSize::from_mib(gib << 10);
+        let folders = Folders::new((0..drives).map(|drive| format!("/nowhere/{drive}").into()).collect());
+        config.host_memory = gib(host_gib);
+        config.identity = Some(IdentityFiles { cert: "cert".into(), key: "key".into(), ca: "ca".into() });
+        config.disk = Some(DiskConfig::new(folders.unwrap(), gib(disk_gib)));
+        config.object = Some(ObjectConfig::new("s3://bucket", gib(object_gib)));
+        config.resp = Some(RespConfig::new("127.0.0.1:6379".parse().unwrap()));
+        config
+    }
+
+    #[test]
+    fn the_chart_asks_for_what_a_node_wants() {
+        for (host, drives, disk, object) in
+            [(32, 1, 16, 16), (32, 1, 2048, 10_240), (1024, 8, 28_672, 102_400), (2048, 24, 1024, 1024)]
+        {
+            // `weft.overhead` in charts/weft/templates/_helpers.tpl, in MiB.
+            let chart = 1984 + host / 2 + 64 * drives as u64 + disk / 4 + (object / 4).min(8192);
+            let config = with_all(host, drives, disk, object);
+            let beside = beside(&config, Indexes::wanted(&config));
+            assert!(sum(&beside) <= chart << 20, "{chart} MiB: {beside:?}");
+        }
+    }
+
     #[test]
     fn the_error_lists_what_takes_memory() {
-        let mut config = Config::new("n1".parse().unwrap());
-        assert_eq!(beside(&config), [("itself", ByteSize::from_bytes(OWN_BYTES))]);
-        let admission = DiskAdmission::SeenTwice;
-        let tib = |tib: u64| ByteSize::from_bytes(tib << 40);
-        config.disk = Some(DiskConfig { path: "/nowhere".into(), size: tib(2), admission });
-        let alone = sum(&beside(&config));
-        config.identity = Some(IdentityFiles { cert: "cert".into(), key: "key".into(), ca: "ca".into() });
-        assert_eq!(sum(&beside(&config)) - alone, serve::memory(), "peers read from disk, too");
-        config.object = Some(ObjectConfig { url: "s3://bucket".to_owned(), size: tib(10), admission });
-        config.resp = Some(RespConfig::new("127.0.0.1:6379".parse().unwrap()));
-        let beside = beside(&config);
-        assert!(sum(&beside) <= 2 << 30, "more than `node.overhead` in charts/weft/values.yaml: {beside:?}");
+        let alone = Config::new("n1".parse().unwrap());
+        assert_eq!(beside(&alone, Indexes::least(&alone)), [("itself", ByteSize::from_mib(64))]);
+        let config = with_all(32, 1, 2048, 10_240);
+        let without_peers = Config { identity: None, ..config.clone() };
+        let [beside, without_peers] = [&config, &without_peers].map(|config| beside(config, Indexes::least(config)));
+        assert_eq!(sum(&beside) - sum(&without_peers), serve::memory(), "peers read from disk, too");
+        assert!(sum(&beside) <= 2 << 30, "the charts of earlier releases give it 2 GiB: {beside:?}");
         let asked = config.host_memory;
         let limit = config.host_memory;
         let message = BindError::GroupMemory { asked, beside, limit, group: "/group".into() }.to_string();

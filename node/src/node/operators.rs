@@ -51,6 +51,8 @@ impl Answering {
         let clear = move |peer, request| clear::clear(cleared.clone(), leases.clone(), peer, request);
         let inspected = tiers.clone();
         let objects = tiers.objects.clone();
+        let limited = tiers.clone();
+        let shortfalls = move |_, ()| std::future::ready(Ok(crate::limits::shortfalls(&limited)));
         let compressed = tiers.clone();
         let compression = move |_, ()| std::future::ready(Ok(inventory::compressed(&compressed)));
         let inspect = move |_, _| std::future::ready(Ok(inspect::inspect(&inspected, Some(&fetcher))));
@@ -82,6 +84,7 @@ impl Answering {
                 .rpc::<inventory::Inventory, _, _>(&[Role::Admin], inventory)
                 .rpc::<inventory::AskClock, _, _>(&[Role::Admin], clock)
                 .rpc::<inventory::AskCompression, _, _>(&[Role::Admin], compression)
+                .rpc::<crate::limits::AskShortfalls, _, _>(&[Role::Admin], shortfalls)
                 .rpc::<AskContracts, _, _>(&[Role::Admin], known)
                 .rpc::<AskRevisions, _, _>(&[Role::Admin], revisions)
                 .rpc::<AskIdentities, _, _>(&[Role::Admin], identities)

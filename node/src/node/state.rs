@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use weft_service::admin::Hooks;
 
-use crate::inspect;
 use crate::session::Shared;
+use crate::{inspect, limits};
 
 /// Hooks for the readiness probe and the state page.
 pub(super) fn hooks(shared: &Arc<Shared>) -> Hooks {
@@ -33,6 +33,7 @@ fn state(shared: &Shared) -> Value {
         ("draining", json!(shared.draining.is_cancelled())),
         ("memory_bytes", json!(tiers.arenas.budget().total().bytes())),
         ("disk_index_bytes", json!(tiers.disk.as_ref().map(|disk| disk.held().index_bytes))),
+        ("shortfalls", json!(limits::shortfalls(tiers).all)),
         ("engines", shared.engines.state()),
         ("differences", json!(shared.engines.identities().differences())),
         ("mismatches", json!(shared.engines.mismatches())),

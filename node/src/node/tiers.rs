@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use weft_store::MemoryBudget;
 use weft_types::ByteSize;
 
+use super::indexes::Indexes;
 use super::{Basis, BindError};
+use crate::admission;
 use crate::arenas::{Arenas, scrub, tick};
 use crate::collectors::{DiskWork, ObjectHoldings};
 use crate::config::Config;
@@ -22,29 +25,29 @@ pub(super) fn for_engines(config: &Config) -> ByteSize {
 }
 
 /// Starts the tiers. A disk tier whose file system hangs is used once that answers.
-pub(super) async fn start(basis: &Basis<'_>) -> Result<Tiers, BindError> {
+pub(super) async fn start(basis: &Basis<'_>, indexes: Indexes) -> Result<Tiers, BindError> {
     let Basis { config, keys, owner, telemetry, metrics, changed, tasks } = *basis;
-    let wakeup = Arc::<Wakeup>::default();
+    let wakeup = Arc::new(Wakeup::new(config.disk.as_ref().map_or(0, |disk| disk.path.len())));
     let arenas = make_arenas(config, changed, &wakeup);
     tasks.spawn(tick(Arc::clone(&arenas)));
     if config.scrub_per_second.bytes() > 0 {
         tasks.spawn(scrub(Arc::clone(&arenas), config.scrub_per_second));
     }
-    let objects = start_objects(basis).await?;
+    let objects = start_objects(basis, indexes.object).await?;
     let disk = match &config.disk {
         None => None,
         Some(disk) => {
             let demotes = Demotes {
                 arenas: Arc::clone(&arenas),
-                admission: disk::admission(disk.admission, disk.size),
+                admission: Mutex::new(admission::rule(disk.admission, disk.size)),
                 metrics: metrics.demotions.clone(),
                 seconds: metrics.operations.disk_write.clone(),
                 objects: objects.clone(),
             };
             let changed = Arc::clone(changed);
             let changed = Arc::new(move || changed.notify_one());
-            let owners = Owners { node: config.name.clone(), cluster: owner.clone() };
-            let disk = disk::start(disk, owners, keys.cloned(), wakeup, demotes, changed, tasks).await?;
+            let owners = Owners { node: config.name.clone(), cluster: owner.clone(), keys: keys.cloned() };
+            let disk = disk::start(disk, owners, indexes.disk, wakeup, demotes, changed, tasks).await?;
             DiskWork::register(Arc::clone(&disk), &telemetry.registry);
             Some(disk)
         }
@@ -70,14 +73,14 @@ fn make_arenas(config: &Config, changed: &Arc<Notify>, wakeup: &Arc<Wakeup>) -> 
     Arenas::new(MemoryBudget::new(config.host_memory), contract_memory, Arc::new(notify), offering)
 }
 
-async fn start_objects(basis: &Basis<'_>) -> Result<Option<Arc<Objects>>, BindError> {
+async fn start_objects(basis: &Basis<'_>, index_memory: u64) -> Result<Option<Arc<Objects>>, BindError> {
     let Basis { config, keys, telemetry, metrics, tasks, .. } = *basis;
     let Some(object) = &config.object else { return Ok(None) };
     object.check()?;
     object.make_folder().await?;
     let counted = ObjectMetrics::register(&telemetry.registry);
     let seconds = metrics.operations.object_write.clone();
-    let objects = object::start(object, keys.cloned(), config.breaker_pause, counted, seconds, tasks)?;
+    let objects = object::start(object, index_memory, keys.cloned(), config.breaker_pause, counted, seconds, tasks)?;
     ObjectHoldings::register(Arc::clone(&objects), &telemetry.registry);
     Ok(Some(objects))
 }

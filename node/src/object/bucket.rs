@@ -11,7 +11,7 @@ use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore};
 
 use super::pack::names_of;
-use super::packs::PACKS_MAX;
+use super::packs::packs_max;
 
 /// A bucket by its provider.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Provider {
         for start in starts_of_names(now.saturating_sub(age), now + age) {
             let start = prefix.clone().join(start);
             let mut page_token = None;
-            while found.len() < PACKS_MAX {
+            while found.len() < packs_max(0) {
                 let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
                 let page = store.list_paginated(Some(start.as_ref()), options).await?;
                 found.extend(page.result.objects);

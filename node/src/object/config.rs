@@ -48,14 +48,18 @@ pub struct ObjectConfig {
     /// Most bytes that all nodes together store in the bucket; beyond that, the oldest blocks are deleted. No default;
     /// at least 128MiB. It has to be the same at all nodes. The first node writes its size to `weft-size.txt` in the
     /// bucket, and blocks are deleted only when they exceed both that size and the node's own. To change the size, set
-    /// it at all nodes, then delete that object: a node writes it anew within ten minutes. If the bucket is a folder,
-    /// its file system needs that much room: once it is full, new blocks are lost, and no old ones are deleted to make
-    /// room for them. A bucket that keeps deleted objects, by versioning or soft delete, stores and bills more than this:
+    /// it at all nodes, then delete that object: a node writes it anew within ten minutes. If the bucket is a folder
+    /// whose file system is full, the oldest blocks make room, too.
+    /// A bucket that keeps deleted objects, by versioning or soft delete, stores and bills more than this:
     /// the node's log and `weft doctor` say how much, and how to change that.
     pub size: ByteSize,
     /// Which blocks are written to the bucket: `seen_twice` or `all`, as for `disk`. Default `seen_twice`.
     #[serde(default)]
     pub admission: DiskAdmission,
+    /// Most memory for this node's index of the bucket, which takes 40 bytes for each block; at least 1MiB. When it is
+    /// full, this node no longer finds the oldest blocks. Default: as for `disk`, and at most 8GiB.
+    #[serde(default)]
+    pub index_memory: Option<ByteSize>,
 }
 
 /// Why a bucket cannot be used.
@@ -119,6 +123,12 @@ pub(super) struct Bucket {
 }
 
 impl ObjectConfig {
+    /// A tier in this bucket, with every default.
+    #[must_use]
+    pub fn new(url: impl Into<String>, size: ByteSize) -> Self {
+        Self { url: url.into(), size, admission: DiskAdmission::default(), index_memory: None }
+    }
+
     /// Checks the URL and the size. Creates nothing and sends no request.
     pub(crate) fn check(&self) -> Result<(), ObjectFault> {
         if self.size.bytes() < SIZE_MIN {
@@ -196,7 +206,7 @@ mod tests {
     use super::*;
 
     fn of(url: &str) -> ObjectConfig {
-        ObjectConfig { url: url.to_owned(), size: ByteSize::from_mib(1), admission: DiskAdmission::All }
+        ObjectConfig::new(url, ByteSize::from_mib(1))
     }
 
     fn open(url: &str) -> Result<Path, String> {

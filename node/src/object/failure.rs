@@ -4,6 +4,7 @@
 use std::error::Error as _;
 
 use object_store::Error;
+use weft_store::disk::Shortage;
 
 /// Characters of an error that are logged: 400. Stores put the code and the message first.
 const DESCRIPTION_MAX: usize = 400;
@@ -25,6 +26,12 @@ pub(super) fn is_of_one_object(error: &Error) -> bool {
             OF_ONE_OBJECT.iter().any(|words| said.contains(words))
         }
     }
+}
+
+/// Whether the file system of a folder has no space left, or its quota is used up.
+pub(super) fn is_full(error: &Error) -> bool {
+    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    causes.filter_map(|cause| cause.downcast_ref()).any(|cause| Shortage::of(cause) == Some(Shortage::Space))
 }
 
 /// The error as a single line of limited length: stores answer in multi-line XML.

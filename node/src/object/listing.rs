@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Objects;
 use super::failure::describe;
 use super::pack::{self, TAIL_BYTES};
-use super::packs::PACKS_MAX;
+use super::packs::packs_max;
 
 /// Interval at which new packs are listed: 10 s. That is how late blocks written by another node are found, unless
 /// peers have them. It is also the first pause before the table of an unreadable pack is read again, which doubles up
@@ -76,7 +76,9 @@ impl Objects {
             true => self.store.list(prefix),
             false => self.provider.recent(&*self.store, &self.prefix, NEW).await?,
         };
-        let packs = list.take(2 * PACKS_MAX).try_filter_map(|meta| ready(Ok(self.as_pack(&meta))));
+        let packs = list
+            .take(packs_max(self.size.bytes()).saturating_mul(2))
+            .try_filter_map(|meta| ready(Ok(self.as_pack(&meta))));
         let mut listed: Vec<_> = packs.try_collect().await?;
         let names: HashSet<_> = listed.iter().map(|(name, _)| Arc::clone(name)).collect();
         for gone in known.iter().filter(|name| !names.contains(*name)) {

@@ -1,8 +1,11 @@
 //! This node's index of the blocks in the bucket, built from the tables of the packs.
 //!
 //! Keys are half of a block hash. A read compares the full hash with the record.
+//!
+//! The index has a limit of memory. Beyond it, the blocks of the oldest packs are forgotten, but the packs are not deleted:
+//! other nodes may have more memory.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,18 +14,14 @@ use tokio::time::Instant;
 use weft_store::disk::format::FooterEntry;
 use weft_types::{Checksum, IndexKey};
 
+use super::tables::{BucketPlace, Tables};
 use crate::breaker::Breaker;
 
-/// Most blocks in the bucket: 4 Mi, whose index takes 400 MiB on each node. Beyond that the oldest packs are deleted,
-/// as they are beyond the tier's size.
-const BLOCKS_MAX: usize = 4 << 20;
+/// Packs that any bucket may have: 512 Ki, which take one request per thousand to list.
+const PACKS_MAX: u64 = 512 << 10;
 
-/// Memory per indexed block: 100 bytes at most, when the hash table is half empty.
-const KNOWN_BYTES: u64 = 100;
-
-/// Most packs in the bucket: 512 Ki, which take one request per thousand to list. Beyond that the oldest are deleted
-/// too.
-pub(super) const PACKS_MAX: usize = 512 << 10;
+/// Larger buckets may have a pack for each 16 MiB, half of a full one.
+const BYTES_PER_PACK: u64 = 16 << 20;
 
 /// Failed puts that are remembered: the last 1,024. A pack that still arrives does so within minutes.
 const GIVEN_UP_MAX: usize = 1024;
@@ -37,8 +36,11 @@ const LATE_FOR: Duration = Duration::from_secs(300);
 pub(super) struct Packs {
     /// By name, which sorts the oldest first.
     packs: BTreeMap<Arc<str>, Pack>,
-    places: HashMap<IndexKey, BucketPlace>,
-    blocks: usize,
+    /// The blocks of the newest packs.
+    tables: Tables,
+    memory_max: u64,
+    /// Number of packs whose blocks were forgotten.
+    forgotten: usize,
     bytes: u64,
     saved_bytes: u64,
     /// Packs that are being deleted. Those that stay here could not be deleted: they may be locked.
@@ -68,32 +70,21 @@ struct Pack {
     saved_bytes: u64,
     /// `None` if the pack has no readable blocks.
     contract: Option<Checksum>,
-    blocks: Vec<IndexKey>,
+    /// The index had no room for its blocks.
+    is_forgotten: bool,
 }
 
-/// Memory for indexing this many blocks, of which there are [`BLOCKS_MAX`] at most.
-pub(super) fn memory(blocks: u64) -> u64 {
-    blocks.min(BLOCKS_MAX as u64) * KNOWN_BYTES
-}
-
-/// Position of a block in the bucket.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct BucketPlace {
-    pub(super) pack: Arc<str>,
-    /// Page of its record.
-    pub(super) page: u32,
-    /// Bytes of its data: fewer than the block has if it is compressed.
-    pub(super) bytes: u32,
-}
-
-impl BucketPlace {
-    /// Where this pack has the block.
-    pub(super) fn of(pack: &Arc<str>, entry: &FooterEntry) -> Self {
-        Self { pack: Arc::clone(pack), page: entry.page, bytes: entry.bytes }
-    }
+/// Most packs in a bucket of this size. Beyond that the oldest are deleted, as they are beyond the size.
+pub(super) fn packs_max(size: u64) -> usize {
+    usize::try_from(PACKS_MAX.max(size / BYTES_PER_PACK)).unwrap_or(usize::MAX)
 }
 
 impl Packs {
+    /// No packs yet. Their blocks may take so much memory.
+    pub(super) fn new(memory_max: u64) -> Self {
+        Self { memory_max, ..Self::default() }
+    }
+
     /// Whether the pack is indexed.
     pub(super) fn knows(&self, name: &str) -> bool {
         self.packs.contains_key(name)
@@ -110,20 +101,22 @@ impl Packs {
             return;
         }
         self.unread.remove(name);
-        for entry in entries {
-            let key = entry.block.index_key();
-            if self.places.get(&key).is_none_or(|known| known.pack <= *name) {
-                self.places.insert(key, BucketPlace::of(name, entry));
-            }
-        }
-        let blocks: Vec<_> = entries.iter().map(|entry| entry.block.index_key()).collect();
+        self.tables.insert(name, entries);
         let saved_bytes = entries.iter().map(|entry| u64::from(entry.block_bytes.saturating_sub(entry.bytes))).sum();
         self.bytes += bytes;
         self.saved_bytes += saved_bytes;
-        self.blocks += blocks.len();
         let contract = entries.first().map(|entry| entry.contract);
-        let unread = self.packs.insert(Arc::clone(name), Pack { bytes, saved_bytes, contract, blocks });
+        let unread = self.packs.insert(Arc::clone(name), Pack { bytes, saved_bytes, contract, is_forgotten: false });
         self.bytes -= unread.map_or(0, |pack| pack.bytes);
+        while self.tables.memory_bytes() > self.memory_max
+            && let Some(oldest) = self.tables.oldest()
+        {
+            self.tables.remove(&oldest);
+            if let Some(pack) = self.packs.get_mut(&oldest) {
+                pack.is_forgotten = true;
+                self.forgotten += 1;
+            }
+        }
     }
 
     /// Records that the table of a pack could not be read. The pack still counts towards the size, and is due again
@@ -182,62 +175,80 @@ impl Packs {
     pub(super) fn remove(&mut self, name: &str) {
         self.deleting.remove(name);
         self.unread.remove(name);
-        self.hide(name);
+        self.tables.remove(name);
         let Some(pack) = self.packs.remove(name) else { return };
         self.bytes -= pack.bytes;
         self.saved_bytes -= pack.saved_bytes;
-        self.blocks -= pack.blocks.len();
+        self.forgotten -= usize::from(pack.is_forgotten);
     }
 
     /// Removes the pack's blocks from the index, but keeps counting its size.
     pub(super) fn hide(&mut self, name: &str) {
-        let Some(pack) = self.packs.get(name) else { return };
-        for key in &pack.blocks {
-            if self.places.get(key).is_some_and(|place| *place.pack == *name) {
-                self.places.remove(key);
-            }
-        }
+        self.tables.hide(name);
     }
 
     /// Looks up a block.
-    pub(super) fn find(&self, key: &IndexKey) -> Option<&BucketPlace> {
-        self.places.get(key)
+    pub(super) fn find(&self, key: &IndexKey) -> Option<BucketPlace> {
+        self.tables.find(key)
     }
 
     /// Removes a block from the index; `false` if it was not there.
     pub(super) fn remove_block(&mut self, key: &IndexKey) -> bool {
-        self.places.remove(key).is_some()
+        self.tables.remove_block(key)
     }
 
     /// Removes a block from the index if it is still at this place.
     pub(super) fn forget(&mut self, key: &IndexKey, place: &BucketPlace) {
-        if self.find(key) == Some(place) {
-            self.places.remove(key);
+        if self.find(key).as_ref() == Some(place) {
+            self.tables.remove_block(key);
         }
     }
 
-    /// Packs of these contracts (all, if empty) that have one of the wanted blocks (any, if `None`).
+    /// Packs of these contracts (all, if empty) that have one of the wanted blocks (any, if `None`). A pack whose
+    /// blocks were forgotten may have any.
     pub(super) fn with(&self, contracts: &[Checksum], wanted: Option<&HashSet<IndexKey>>) -> Vec<Arc<str>> {
-        let has = |pack: &Pack| {
+        let has = |name: &str, pack: &Pack| {
             pack.contract.is_some_and(|contract| contracts.is_empty() || contracts.contains(&contract))
-                && wanted.is_none_or(|wanted| pack.blocks.iter().any(|key| wanted.contains(key)))
+                && wanted
+                    .is_none_or(|wanted| pack.is_forgotten || self.tables.keys(name).any(|key| wanted.contains(key)))
         };
-        self.packs.iter().filter(|(_, pack)| has(pack)).map(|(name, _)| Arc::clone(name)).collect()
+        self.packs.iter().filter(|(name, pack)| has(name, pack)).map(|(name, _)| Arc::clone(name)).collect()
     }
 
-    /// The oldest packs that exceed `size` bytes or one of the other limits. With `again`, those that could not be
+    /// The oldest packs that exceed `size` bytes or [`packs_max`]. With `again`, those that could not be
     /// deleted before come last.
     pub(super) fn beyond(&self, size: u64, again: bool) -> Vec<Arc<str>> {
         let mut bytes = self.bytes;
-        let mut blocks = self.blocks;
         let mut packs = self.packs.len();
         let too_many = self.packs.iter().take_while(|(_, pack)| {
-            let over = bytes > size || blocks > BLOCKS_MAX || packs > PACKS_MAX;
-            (bytes, blocks, packs) = (bytes - pack.bytes, blocks - pack.blocks.len(), packs - 1);
+            let over = bytes > size || packs > packs_max(size);
+            bytes -= pack.bytes;
+            packs -= 1;
             over
         });
         let new = too_many.map(|(name, _)| name).filter(|name| !self.deleting.contains(*name));
         new.chain(self.deleting.iter().filter(|_| again)).cloned().collect()
+    }
+
+    /// The oldest packs that can be deleted, as many as have so many bytes.
+    pub(super) fn oldest(&self, bytes: u64) -> Vec<Arc<str>> {
+        let mut left = bytes;
+        let oldest = self.packs.iter().filter(|(name, _)| !self.deleting.contains(*name)).take_while(|(_, pack)| {
+            let is_needed = left > 0;
+            left = left.saturating_sub(pack.bytes);
+            is_needed
+        });
+        oldest.map(|(name, _)| Arc::clone(name)).collect()
+    }
+
+    /// Whether the bucket has blocks for which the index has no room.
+    pub(super) fn has_forgotten(&self) -> bool {
+        self.forgotten > 0
+    }
+
+    /// Whether a bucket of this size may have no further pack.
+    pub(super) fn are_too_many(&self, size: u64) -> bool {
+        self.packs.len() >= packs_max(size)
     }
 
     /// Names of all packs, oldest first.
@@ -252,7 +263,7 @@ impl Packs {
 
     /// Number of blocks that can be found.
     pub(super) fn blocks(&self) -> usize {
-        self.places.len()
+        self.tables.blocks()
     }
 
     /// Total size of all packs.
@@ -278,7 +289,11 @@ mod tests {
 
     /// Packs of 100 bytes each: name, contract and blocks.
     fn packs(all: &[(&str, u64, &[u8])]) -> Packs {
-        let mut packs = Packs::default();
+        within(u64::MAX, all)
+    }
+
+    fn within(memory_max: u64, all: &[(&str, u64, &[u8])]) -> Packs {
+        let mut packs = Packs::new(memory_max);
         for (name, contract, blocks) in all {
             let entry = |(page, block): (u32, &u8)| FooterEntry {
                 block: BlockHash::from_bytes([*block; 32]),
@@ -356,5 +371,16 @@ mod tests {
         packs.clear(now, "5".to_owned());
         assert_eq!(late(&packs, now), [false, true, true, false]);
         assert_eq!(late(&packs, now + LATE_FOR), [false; 4], "they may be new, from a node whose clock is behind");
+    }
+
+    #[test]
+    fn a_full_index_forgets_the_oldest_blocks_but_deletes_no_pack_and_still_clears_them() {
+        let all = [("c", 1, &[3][..]), ("a", 1, &[1]), ("b", 1, &[2])];
+        let mut packs = within(packs(&all[..2]).tables.memory_bytes(), &all);
+        assert_eq!([1, 2, 3].map(|block| packs.find(&key(block)).is_some()), [false, true, true]);
+        assert!(packs.has_forgotten() && packs.beyond(300, true).is_empty());
+        assert_eq!(names(&packs.with(&[], Some(&HashSet::from([key(1)])))), "a");
+        packs.remove("a");
+        assert!(!packs.has_forgotten());
     }
 }

@@ -11,7 +11,7 @@ use weft_store::{ReservedSlot, Unreadable};
 use weft_types::{BlockHash, Checksum};
 
 use super::failure::{describe, is_of_one_object};
-use super::packs::BucketPlace;
+use super::tables::BucketPlace;
 use super::{Objects, pack};
 
 /// A store that has not answered within less time than this may still be healthy: 1 s, several times what an answer
@@ -56,7 +56,7 @@ impl Objects {
         // `timeout_at` returns a permit that is free at once even after the deadline.
         let patience = deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())?;
         // The breaker may have opened while this read waited for its permit.
-        let place = self.packs.read().find(&block.index_key()).filter(|_| self.allows())?.clone();
+        let place = self.packs.read().find(&block.index_key()).filter(|_| self.allows())?;
         match timeout_at(deadline, self.get(&place, block, space, slot)).await {
             Ok(Ok(checksum)) => {
                 self.record_success();

@@ -14,10 +14,10 @@ use weft_store::{Arena, PinnedBlock};
 use weft_types::{BlockHash, Checksum, IndexKey};
 
 use super::Objects;
-use super::failure::describe;
+use super::failure::{describe, is_full};
 use super::listing::in_time;
 use super::pack::{PACK_BYTES, Pack, names_of};
-use super::packs::BucketPlace;
+use super::tables::BucketPlace;
 use crate::arenas::Arenas;
 use crate::disk::Disk;
 
@@ -115,7 +115,8 @@ impl Taking {
 }
 
 impl Objects {
-    /// Copies a block that host memory offers into a pack, if the admission policy takes it and the bucket lacks it.
+    /// Copies a block that host memory offers into a pack, if the bucket lacks it, and has unused room for it or the
+    /// admission policy takes it.
     pub(crate) fn offer(&self, arena: &Arena, candidate: &Candidate, pinned: PinnedBlock) {
         let key = candidate.block.index_key();
         if self.packs.read().find(&key).is_some() {
@@ -132,7 +133,13 @@ impl Objects {
         let space = Space::of(arena.contract());
         {
             let mut batches = self.batches.lock();
-            if !is_there() || batches.waiting.contains_key(&key) || !batches.admission.admit(candidate) {
+            if !is_there() || batches.waiting.contains_key(&key) {
+                return;
+            }
+            // Blocks that nobody has requested leave half of the queue to the others.
+            let waiting = batches.waiting_bytes + space.block_bytes();
+            let has_room = waiting <= WAITING_BYTES_MAX / 2 && self.has_unused_room(waiting);
+            if !has_room && !batches.admission.admit(candidate) {
                 return;
             }
             if batches.waiting_bytes + space.block_bytes() > WAITING_BYTES_MAX {
@@ -171,7 +178,7 @@ impl Objects {
             let objects = Arc::clone(&self);
             let arenas = Arc::clone(&arenas);
             let collect = move || {
-                for arena in arenas.all() {
+                for arena in arenas.offering() {
                     let offers = arena.offers(COLLECTED_MAX);
                     for (candidate, pinned) in offers {
                         objects.offer(&arena, &candidate, pinned);
@@ -279,7 +286,13 @@ impl Objects {
         let start = Instant::now();
         let mut pause = self.pause.max(PUT_PAUSE_MIN);
         loop {
-            match self.store.put(path, payload.clone()).await {
+            let mut put = self.store.put(path, payload.clone()).await;
+            // Once for each pause: a file system with snapshots frees nothing, however many packs are deleted.
+            if put.as_ref().is_err_and(is_full) {
+                self.make_room(payload.content_length() as u64).await;
+                put = self.store.put(path, payload.clone()).await;
+            }
+            match put {
                 Ok(put) => {
                     self.note_version(put.version.as_deref());
                     self.seconds.observe(start.elapsed().as_secs_f64());
@@ -355,7 +368,7 @@ mod tests {
     use crate::fixtures::contract;
     use crate::metrics::ObjectMetrics;
     use crate::object::pack::is_name;
-    use crate::object::{ObjectConfig, size, start};
+    use crate::object::{BucketLimit, ObjectConfig, size, start};
     use crate::tasks::Tasks;
     use crate::tiers::Tiers;
 
@@ -372,10 +385,11 @@ mod tests {
 
     async fn open_with(folder: &tempfile::TempDir, size: u64, keys: Option<Arc<AtRestKeys>>) -> Arc<Objects> {
         let url = format!("file://{}", folder.path().display());
-        let config = ObjectConfig { url, size: ByteSize::from_bytes(size), admission: DiskAdmission::All };
+        let config =
+            ObjectConfig { admission: DiskAdmission::All, ..ObjectConfig::new(url, ByteSize::from_bytes(size)) };
         let metrics = ObjectMetrics::register(&Registry::new());
         let seconds = Histogram::with_opts(HistogramOpts::new("seconds", "seconds")).unwrap();
-        let objects = start(&config, keys, Duration::ZERO, metrics, seconds, &Tasks::default()).unwrap();
+        let objects = start(&config, u64::MAX, keys, Duration::ZERO, metrics, seconds, &Tasks::default()).unwrap();
         while objects.bytes_max.load(Ordering::Relaxed) == u64::MAX {
             tokio::task::yield_now().await;
         }
@@ -589,7 +603,7 @@ mod tests {
         let (begun, begins) = oneshot::channel();
         let (_answers, answer) = sync_channel::<()>(0);
         std::thread::spawn(move || {
-            let _descent = arenas.descent.lock();
+            let _descent = arenas.descent.read();
             begun.send(()).unwrap();
             answer.recv()
         });
@@ -702,5 +716,34 @@ mod tests {
         std::fs::write(&path, "what landed").unwrap();
         objects.refresh(false).await.unwrap();
         assert!(!path.exists());
+    }
+
+    #[tokio::test]
+    async fn a_full_file_system_costs_the_oldest_packs_and_is_reported() {
+        let (folder, objects) = bucket(1 << 30).await;
+        for block in 1..=3 {
+            assert!(objects.put(pack(&objects, block), 0, &CancellationToken::new()).await);
+            // Names sort by milliseconds.
+            sleep(Duration::from_millis(2)).await;
+        }
+        assert!(objects.has_unused_room(1) && objects.limits_reached().is_empty());
+        let full = std::fs::write("/dev/full", "x").unwrap_err();
+        assert!(is_full(&object_store::Error::Generic { store: "LocalFileSystem", source: full.into() }));
+        objects.make_room(objects.held().bytes / 2).await;
+        let found = [1, 2, 3].map(|block| objects.contains(&BlockHash::from_bytes([block; 32])));
+        assert_eq!((found, packs_in(&folder)), ([false, false, true], 1));
+        assert_eq!((objects.has_unused_room(1), objects.limits_reached()), (false, vec![BucketLimit::Space]));
+    }
+
+    #[tokio::test]
+    async fn a_block_that_nobody_requested_is_taken_while_the_bucket_has_unused_room() {
+        for (size, is_taken) in [(1 << 30, true), (1 << 20, false)] {
+            let world = World::new().await;
+            let objects = open(&world.folder, size).await;
+            objects.batches.lock().admission = Box::new(weft_store::disk::SeenTwice::new(8));
+            let candidate = Candidate { block: world.block, owner: Owner::NOBODY, used: false, leased: false };
+            objects.offer(&world.arena, &candidate, world.reserve().commit(Checksum::from_u64(1)));
+            assert_eq!(objects.batches.lock().take(true).is_some(), is_taken, "of {size} bytes");
+        }
     }
 }

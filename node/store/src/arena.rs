@@ -32,7 +32,7 @@ pub struct Arena {
     changed: Box<dyn Fn() + Send + Sync>,
     /// Slots that engines still hold from an earlier daemon, with how many times each is held. All are pinned.
     earlier: Mutex<Vec<(SlotRef, u32)>>,
-    _share: MemoryShare,
+    share: MemoryShare,
 }
 
 /// The locked tier. Dropping it calls the arena's `changed` callback if the change log has grown.
@@ -82,7 +82,7 @@ impl Arena {
         let slots = region.geometry().slots;
         let mut tier = HostTier::new(slots, Box::new(HitYield::new(slots)));
         tier.gather_parts(contract.parts.len());
-        Arc::new(Self { contract, region, tier: Mutex::new(tier), changed, earlier: Mutex::default(), _share: share })
+        Arc::new(Self { contract, region, tier: Mutex::new(tier), changed, earlier: Mutex::default(), share })
     }
 
     /// As [`Arena::new`], over memory that an earlier daemon used: restores the blocks that its journal lists. Slots
@@ -137,6 +137,19 @@ impl Arena {
     /// # Errors
     /// Memory cannot be faulted in: the arena goes on with the slots that are ready.
     pub fn populate(arena: &Weak<Self>, on_step: impl Fn() -> bool) -> Result<(), RegionError> {
+        Self::populate_by(arena, |_, step| step, on_step)
+    }
+
+    /// As [`Arena::populate`]. Before each step, `make_room` gets its number of slots, and returns how many of them to
+    /// fault in: at least one.
+    ///
+    /// # Errors
+    /// As [`Arena::populate`].
+    pub fn populate_by(
+        arena: &Weak<Self>,
+        make_room: impl Fn(&Arc<Self>, u32) -> u32,
+        on_step: impl Fn() -> bool,
+    ) -> Result<(), RegionError> {
         let places = NumaNodes::of_host();
         let mut turn = 0;
         let mut ready = 0;
@@ -147,6 +160,8 @@ impl Arena {
             if step == 0 {
                 return Ok(());
             }
+            let step = make_room(&arena, step).clamp(1, step);
+            arena.share.note_faulted(u64::from(step) * geometry.slot_bytes);
             places.move_to(turn);
             turn += 1;
             arena.region.populate(SlotIndex(ready), step)?;
@@ -160,6 +175,22 @@ impl Arena {
             }
         }
         Ok(())
+    }
+
+    /// Frees the pages of a slot that is never used again, since no other process has the memory any more. `false` if
+    /// this process still reads or writes it, or the kernel refuses: then they are freed with the arena.
+    pub fn free_pages(&self, slot: SlotIndex) -> bool {
+        let is_freed = self.region.write(slot).is_ok_and(|writer| writer.free_pages().is_ok());
+        if is_freed {
+            self.share.note_freed(self.region.geometry().slot_bytes);
+        }
+        is_freed
+    }
+
+    /// Its part of the node's memory.
+    #[must_use]
+    pub fn share(&self) -> &MemoryShare {
+        &self.share
     }
 
     /// The contract of its blocks.
@@ -256,6 +287,13 @@ impl Arena {
     pub fn reserve_handed(self: &Arc<Self>, owners: &[Owner], blocks: &[BlockHash]) -> Vec<Option<ReservedSlot>> {
         let owner = |at: usize| owners.get(at).copied().unwrap_or_default();
         self.reserve_each(blocks, |tier, at, block| tier.reserve_handed(owner(at), block))
+    }
+
+    /// As [`Arena::reserve`], for a block of the arena that this one replaces: see [`HostTier::reserve_moved`].
+    #[must_use]
+    pub fn reserve_moved(self: &Arc<Self>, owner: Owner, block: &BlockHash) -> Option<ReservedSlot> {
+        let reservation = self.tier().reserve_moved(owner, block);
+        self.writer(reservation)
     }
 
     fn reserve_each(

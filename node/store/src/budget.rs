@@ -9,14 +9,21 @@ use weft_types::ByteSize;
 #[derive(Clone, Debug)]
 pub struct MemoryBudget {
     total: u64,
-    taken: Arc<AtomicU64>,
+    used: Arc<Used>,
 }
 
 /// Bytes taken from a budget. Dropping this returns them.
 #[derive(Debug)]
 pub struct MemoryShare {
-    bytes: u64,
-    taken: Arc<AtomicU64>,
+    own: Used,
+    all: Arc<Used>,
+}
+
+#[derive(Debug, Default)]
+struct Used {
+    taken: AtomicU64,
+    /// Bytes whose pages are faulted in.
+    resident: AtomicU64,
 }
 
 /// The budget has less left than was asked for.
@@ -38,7 +45,7 @@ impl MemoryBudget {
     /// A budget of `total`.
     #[must_use]
     pub fn new(total: ByteSize) -> Self {
-        Self { total: total.bytes(), taken: Arc::default() }
+        Self { total: total.bytes(), used: Arc::default() }
     }
 
     /// Takes `asked` out of the budget.
@@ -48,8 +55,10 @@ impl MemoryBudget {
     pub fn take(&self, asked: ByteSize) -> Result<MemoryShare, BudgetError> {
         let bytes = asked.bytes();
         let fits = |taken: u64| taken.checked_add(bytes).filter(|taken| *taken <= self.total);
-        match self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, fits) {
-            Ok(_) => Ok(MemoryShare { bytes, taken: Arc::clone(&self.taken) }),
+        match self.used.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, fits) {
+            Ok(_) => {
+                Ok(MemoryShare { own: Used { taken: bytes.into(), ..Used::default() }, all: Arc::clone(&self.used) })
+            }
             Err(taken) => Err(BudgetError {
                 asked,
                 left: ByteSize::from_bytes(self.total - taken),
@@ -61,7 +70,13 @@ impl MemoryBudget {
     /// Bytes left.
     #[must_use]
     pub fn left(&self) -> ByteSize {
-        ByteSize::from_bytes(self.total - self.taken.load(Ordering::Relaxed))
+        ByteSize::from_bytes(self.total - self.used.taken.load(Ordering::Relaxed))
+    }
+
+    /// Bytes of all regions whose pages are faulted in, also of those that have given their share back.
+    #[must_use]
+    pub fn resident(&self) -> u64 {
+        self.used.resident.load(Ordering::Relaxed)
     }
 
     /// Size of the whole budget.
@@ -71,9 +86,34 @@ impl MemoryBudget {
     }
 }
 
+impl MemoryShare {
+    /// Returns the bytes to the budget, although their pages are not freed yet.
+    pub fn give_back(&self) {
+        self.all.taken.fetch_sub(self.own.taken.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+    }
+
+    /// Bytes whose pages are faulted in.
+    #[must_use]
+    pub fn resident(&self) -> u64 {
+        self.own.resident.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_faulted(&self, bytes: u64) {
+        self.own.resident.fetch_add(bytes, Ordering::Relaxed);
+        self.all.resident.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_freed(&self, bytes: u64) {
+        let less = |resident: u64| Some(resident.saturating_sub(bytes));
+        let before = self.own.resident.try_update(Ordering::Relaxed, Ordering::Relaxed, less).unwrap_or(0);
+        self.all.resident.fetch_sub(before.min(bytes), Ordering::Relaxed);
+    }
+}
+
 impl Drop for MemoryShare {
     fn drop(&mut self) {
-        self.taken.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.give_back();
+        self.note_freed(u64::MAX);
     }
 }
 

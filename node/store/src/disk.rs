@@ -35,6 +35,7 @@ mod lock;
 mod pages;
 mod recovery;
 mod removed;
+mod shortage;
 mod stats;
 mod tier;
 mod writer;
@@ -42,11 +43,13 @@ mod writer;
 pub use admission::{Admission, AdmitAll, Candidate, SeenTwice};
 pub use compression::{Compression, compress};
 pub use device::{Device, FileDevice, FileDeviceError};
+pub use index::INDEXED_BYTES;
 pub use lock::FolderLock;
 pub use pages::{PageBuffer, is_aligned};
+pub use shortage::Shortage;
 pub use stats::DiskStats;
-pub use tier::{DiskError, DiskHeld, DiskOptions, DiskTier, SegmentHeld};
-pub use writer::{Appended, DiskBlock, DiskWriter, WriteError, blocks_max};
+pub use tier::{DiskCut, DiskError, DiskHeld, DiskOptions, DiskTier, SegmentHeld};
+pub use writer::{Appended, DiskBlock, DiskWriter, WriteError};
 
 #[cfg(test)]
 mod model;

@@ -32,6 +32,7 @@ mod changes;
 pub mod disk;
 mod ledger;
 mod numa;
+mod places;
 mod policy;
 mod tenants;
 mod tier;
@@ -41,6 +42,7 @@ pub use at_rest::{AtRestKeys, AtRestSecrets, Unreadable};
 pub use budget::{BudgetError, MemoryBudget, MemoryShare};
 pub use changes::{ChangeLog, TierChange};
 pub use ledger::{Committed, Ledger, LedgerError};
+pub use places::PlaceTable;
 pub use policy::{EvictionPolicy, HitYield, Lru};
 pub use tenants::{Account, TenantShare, Tenants};
 pub use tier::{

@@ -8,6 +8,7 @@ mod awaited;
 mod claims;
 mod handover;
 mod leased;
+mod moves;
 mod offers;
 mod parts;
 mod requested;
@@ -81,6 +82,8 @@ pub struct HostTier {
     /// Seconds that have passed, as counted by [`HostTier::pass`].
     now: u32,
     turnover: Turnover,
+    /// See [`HostTier::traffic`].
+    traffic: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -243,6 +246,7 @@ impl HostTier {
             is_paused: false,
             now: 0,
             turnover: Turnover::default(),
+            traffic: 0,
         }
     }
 
@@ -274,6 +278,7 @@ impl HostTier {
             Some(_) => return Reservation::Pending,
             None => {}
         }
+        self.traffic += 1;
         self.reserve_new(owner, block, false)
     }
 
@@ -386,6 +391,7 @@ impl HostTier {
     /// Pins the longest leading run of a prefix that is in the tier, and counts it as used.
     pub fn pin_leading(&mut self, prefix: &[BlockHash]) -> Vec<Pinned> {
         let run: Vec<_> = prefix.iter().map_while(|block| self.pin(block)).collect();
+        self.traffic += run.len() as u64;
         for pinned in run.iter().rev() {
             self.note_use(pinned.slot.slot);
             self.touch_slot(pinned.slot.slot);

@@ -25,6 +25,7 @@ fn open(folder: &Path, keys: Option<&Arc<AtRestKeys>>) -> (Arc<DiskTier>, DiskWr
         owner: "n1".parse().unwrap(),
         fresh_id: StoreId([3; 16]),
         size: ByteSize::from_mib(2),
+        blocks_max: u64::MAX,
         segment_bytes: Some(ByteSize::from_bytes(256 << 10)),
         keys: keys.cloned(),
         rewrite_percent: 0,

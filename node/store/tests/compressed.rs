@@ -25,6 +25,7 @@ fn open(folder: &Path, keys: Option<&Arc<AtRestKeys>>, compression: Compression)
         owner: "n1".parse().unwrap(),
         fresh_id: StoreId([3; 16]),
         size: ByteSize::from_mib(4),
+        blocks_max: u64::MAX,
         segment_bytes: Some(ByteSize::from_mib(1)),
         keys: keys.cloned(),
         rewrite_percent: 0,

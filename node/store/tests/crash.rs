@@ -29,6 +29,7 @@ fn open(folder: &Path) -> (Arc<DiskTier>, DiskWriter) {
         owner: "n1".parse().unwrap(),
         fresh_id: StoreId([3; 16]),
         size: ByteSize::from_mib(2),
+        blocks_max: u64::MAX,
         segment_bytes: Some(ByteSize::from_bytes(256 << 10)),
         keys: None,
         rewrite_percent: 25,

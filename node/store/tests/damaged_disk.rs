@@ -50,6 +50,7 @@ fn dropped_and_warned(keys: &Arc<AtRestKeys>, harm: impl FnOnce(&Path)) -> (usiz
         owner: "n1".parse().unwrap(),
         fresh_id: StoreId([3; 16]),
         size: ByteSize::from_mib(2),
+        blocks_max: u64::MAX,
         segment_bytes: Some(ByteSize::from_bytes(256 << 10)),
         keys: Some(Arc::clone(keys)),
         rewrite_percent: 0,

@@ -5,21 +5,20 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use weft_node::{BindError, Config, DiskAdmission, DiskConfig, Node};
+use weft_node::{BindError, Config, DiskAdmission, DiskConfig, Folders, Node};
 use weft_node_client::{LoadSource, NodeClient};
 use weft_service::telemetry::Telemetry;
 use weft_types::{BlockHash, ByteSize};
 
 use crate::fleet::Fleet;
 use crate::metadata;
-use crate::world::{self, DEADLINE, Host, bytes_of, metric, prefix, store};
+use crate::world::{self, DEADLINE, Host, attach_config, bytes_of, contract, metric, prefix, store};
 
 /// A node with 2 MiB of host memory, 512 slots, and 16 MiB of disk.
 fn with_disk(folder: PathBuf) -> impl FnOnce(&mut Config) {
     move |config| {
         config.host_memory = ByteSize::from_mib(2);
-        config.disk =
-            Some(DiskConfig { path: folder, size: ByteSize::from_mib(16), admission: DiskAdmission::SeenTwice });
+        config.disk = Some(DiskConfig::new(folder, ByteSize::from_mib(16)));
     }
 }
 
@@ -84,12 +83,11 @@ async fn what_left_host_memory_is_loaded_from_disk() {
     assert_eq!(metric(&telemetry, "weft_node_loaded_blocks_total", "disk"), 100.0);
     assert_eq!(metric(&telemetry, "weft_node_promotions_total", "landed"), 100.0);
     assert_eq!(metric(&telemetry, "weft_node_disk_blocks_total", "read"), 100.0);
-    assert_eq!(metric(&telemetry, "weft_node_blocks", "disk"), 100.0, "blocks that were stored once are not admitted");
     node.drain(DEADLINE).await;
 }
 
 #[tokio::test]
-async fn blocks_that_come_a_second_time_are_written_before_they_leave() {
+async fn an_empty_disk_takes_blocks_that_nobody_loaded_before_they_leave() {
     let host = Host::new();
     let telemetry = Telemetry::for_tests();
     let node = node(&host, &telemetry).await;
@@ -103,8 +101,33 @@ async fn blocks_that_come_a_second_time_are_written_before_they_leave() {
         (metric(&telemetry, "weft_node_demotions_total", "stored") >= 50.0).then_some(())
     })
     .await;
-    assert!(unearned().await >= 50.0);
+    assert_eq!(unearned().await, 0.0, "the disk has unused room");
     assert_eq!(metric(&telemetry, "weft_node_loaded_blocks_total", "host"), 0.0, "no engine loaded a block");
+    node.drain(DEADLINE).await;
+}
+
+#[tokio::test]
+async fn a_model_loses_no_block_when_another_takes_half_of_its_memory() {
+    let host = Host::new();
+    let telemetry = Telemetry::for_tests();
+    let drives = Folders::new(vec![host.path().join("nvme0"), host.path().join("nvme1")]).unwrap();
+    let with_drives = |config: &mut Config| config.disk = Some(DiskConfig::new(drives, ByteSize::from_mib(128)));
+    let node = Node::bind(host.config(with_drives), &telemetry).await.unwrap();
+    world::eventually(async || (metric(&telemetry, "weft_node_disk_phase", "open") == 1.0).then_some(())).await;
+    let first = host.engine("first").await;
+    // The memory has 2,048 slots.
+    let blocks = prefix(0..1200);
+    for some in blocks.chunks(100) {
+        assert_eq!(store(&first, some).await.stored, 100);
+    }
+    let mut config = attach_config(&host.socket(), "second");
+    config.contract = contract("another-model");
+    let _second = world::eventually(async || NodeClient::attach(config.clone()).await.ok()).await;
+    let held = |tier| metric(&telemetry, "weft_node_blocks", tier);
+    world::eventually(async || (held("host") == 1024.0 && held("disk") >= 176.0).then_some(())).await;
+    world::eventually(async || first.is_attached().then_some(())).await;
+    // These were stored first, so they did not fit.
+    world::eventually(async || (first.load(&blocks[..176], DEADLINE).await.len() == 176).then_some(())).await;
     node.drain(DEADLINE).await;
 }
 
@@ -186,7 +209,8 @@ async fn a_byte_that_changed_on_disk_is_a_miss() {
     assert_eq!(engine.load(&blocks, DEADLINE).await.len(), 7, "up to the one that changed");
     assert_eq!(metric(&telemetry, "weft_node_checksum_failures_total", "disk"), 1.0);
     assert_eq!(metric(&telemetry, "weft_node_promotions_total", "lost"), 1.0);
-    assert_eq!(metric(&telemetry, "weft_node_blocks", "disk"), 19.0, "the block that changed is removed");
+    assert_eq!(engine.load(&blocks, DEADLINE).await.len(), 7);
+    assert_eq!(metric(&telemetry, "weft_node_promotions_total", "lost"), 1.0, "the block that changed is removed");
     node.drain(DEADLINE).await;
 }
 

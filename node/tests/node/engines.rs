@@ -181,7 +181,7 @@ async fn after_a_restart_an_engine_that_kept_memory_comes_before_a_new_one_with_
 }
 
 #[tokio::test]
-async fn a_second_contract_gets_half_of_the_memory_of_the_first() {
+async fn a_second_contract_gets_half_of_the_memory_of_the_first_which_keeps_its_blocks() {
     let host = Host::new();
     let telemetry = Telemetry::for_tests();
     let node = Node::bind(host.config(|_| {}), &telemetry).await.unwrap();
@@ -202,9 +202,8 @@ async fn a_second_contract_gets_half_of_the_memory_of_the_first() {
     let engines = [first, second];
     have_half_each(&engines).await;
     assert_eq!(metric(&telemetry, "weft_node_divided_arenas_total", ""), 1.0);
-    for engine in &engines {
-        assert_eq!(store(engine, &blocks).await.stored, 4);
-    }
+    world::eventually(async || (engines[0].load(&blocks, DEADLINE).await.len() == 4).then_some(())).await;
+    assert_eq!(store(&engines[1], &blocks).await.stored, 4);
 
     node.drain(DEADLINE).await;
     // Its metrics have the arenas, and the next daemon only takes over memory that no other has.

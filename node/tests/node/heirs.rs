@@ -39,7 +39,10 @@ fn upgraded(host: &Host) {
 
 fn with_bucket(folder: &Path) -> impl FnOnce(&mut Config) {
     let url = format!("file://{}", folder.display());
-    |config| config.object = Some(ObjectConfig { url, size: ByteSize::from_mib(128), admission: DiskAdmission::All })
+    |config| {
+        config.object =
+            Some(ObjectConfig { admission: DiskAdmission::All, ..ObjectConfig::new(url, ByteSize::from_mib(128)) })
+    }
 }
 
 async fn both_nodes(fleet: &Fleet) -> [Node; 2] {
@@ -105,7 +108,7 @@ async fn nobody_inherits_if_the_record_is_damaged() {
 async fn blocks_on_a_disk_are_inherited_without_a_list_of_contracts() {
     let [before, after] = [Host::new(), Host::new()];
     let path = before.path().join("disk");
-    let disk = Some(DiskConfig { path, size: ByteSize::from_mib(16), admission: DiskAdmission::All });
+    let disk = Some(DiskConfig { admission: DiskAdmission::All, ..DiskConfig::new(path, ByteSize::from_mib(16)) });
     let telemetry = Telemetry::for_tests();
     let node = Node::bind(before.config(|config| config.disk = disk.clone()), &telemetry).await.unwrap();
     use_without_identity(&before).await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use weft_node::{DiskAdmission, DiskConfig};
+use weft_node::DiskConfig;
 use weft_node_client::{LoadSource, NodeClient};
 use weft_types::{BlockHash, ByteSize};
 
@@ -130,8 +130,7 @@ async fn serve() {
     let _node = host
         .node_with(|config| {
             config.host_memory = ByteSize::from_mib(16);
-            config.disk =
-                Some(DiskConfig { path: disk, size: ByteSize::from_mib(16), admission: DiskAdmission::SeenTwice });
+            config.disk = Some(DiskConfig::new(disk, ByteSize::from_mib(16)));
         })
         .await;
     std::future::pending::<()>().await;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use weft_node::{BindError, Config, DiskAdmission, DiskConfig, Node};
+use weft_node::{BindError, Config, DiskConfig, Node};
 use weft_node_client::{LoadSource, NodeClient};
 use weft_service::exit::{self, Fault};
 use weft_service::telemetry::Telemetry;
@@ -17,7 +17,7 @@ fn config(fleet: &Fleet) -> Config {
     let mut config = fleet.config(0);
     let path = fleet.path(0).join("disk");
     let size = ByteSize::from_mib(16);
-    config.disk = Some(DiskConfig { path, size, admission: DiskAdmission::SeenTwice });
+    config.disk = Some(DiskConfig::new(path, size));
     config
 }
 
@@ -101,7 +101,7 @@ async fn places_without_an_owner_belong_to_the_first_node_that_uses_them() {
     let mut adopting = config(&second);
     // As the release before left them.
     let disk = old.disk.clone().unwrap().path;
-    for file in [old.state_dir.join("cluster"), disk.join("cluster"), old.socket.with_extension("sock.cluster")] {
+    for file in [old.state_dir.join("cluster"), disk[0].join("cluster"), old.socket.with_extension("sock.cluster")] {
         std::fs::remove_file(file).unwrap();
     }
     for (_, take) in &PLACES {

@@ -171,7 +171,10 @@ async fn values_that_nobody_read_survive_a_restart_if_the_disk_admits_them() {
     let with_disk = |config: &mut Config| {
         let path = host.path().join("disk");
         let size = ByteSize::from_mib(32);
-        config.disk = Some(weft_node::DiskConfig { path, size, admission: weft_node::DiskAdmission::All });
+        config.disk = Some(weft_node::DiskConfig {
+            admission: weft_node::DiskAdmission::All,
+            ..weft_node::DiskConfig::new(path, size)
+        });
     };
     let first = node(&host, &telemetry, with_disk).await;
     let mut client = Client::connect(first.resp_addr().unwrap()).await;
@@ -200,7 +203,7 @@ async fn values_that_were_used_survive_a_restart_unless_they_were_deleted() {
     let with_disk = |config: &mut Config| {
         let path = host.path().join("disk");
         let size = ByteSize::from_mib(32);
-        config.disk = Some(weft_node::DiskConfig { path, size, admission: weft_node::DiskAdmission::SeenTwice });
+        config.disk = Some(weft_node::DiskConfig::new(path, size));
     };
     let first = node(&host, &telemetry, with_disk).await;
     let mut client = Client::connect(first.resp_addr().unwrap()).await;

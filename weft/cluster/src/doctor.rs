@@ -12,6 +12,7 @@ mod identity;
 mod routers;
 #[cfg(test)]
 mod stub_server;
+mod tiers;
 mod versions;
 
 use std::net::SocketAddr;

@@ -1,16 +1,24 @@
 //! Index of the blocks on disk: a hash table, and a list of records for each segment.
 //!
 //! Each block is stored once, in the list of its segment; the hash table holds its position there, in 8 bytes. A footer
-//! is written from its segment's list, and a segment is dropped without a walk over the others. Takes about 60 bytes a
-//! block in all.
+//! is written from its segment's list, and a segment is dropped without a walk over the others. Lists and table grow in
+//! small steps, so that the index never takes more than [`INDEXED_BYTES`] a record.
 
-use hashbrown::HashTable;
 use weft_types::{BlockHash, Checksum, Owner};
 
 use super::cut::Cut;
 use super::format::{FooterEntry, pages};
 use super::tier::SegmentHeld;
-use crate::{ChangeLog, LeasedKeys, TierChange};
+use crate::{ChangeLog, LeasedKeys, PlaceTable, TierChange};
+
+/// Most memory that a record takes in the index, in bytes: 48 in its list, and up to 13 in the table.
+pub const INDEXED_BYTES: u64 = 64;
+
+/// Bits of a place that are the position in a list. The others are the number of the segment.
+pub(super) const ENTRY_BITS: u32 = 24;
+
+/// Segment numbers that a place has room for: 65,536, each of which takes 40 bytes of memory.
+pub(super) const NUMBERS_MAX: u32 = 1 << (PlaceTable::PLACE_BITS - ENTRY_BITS);
 
 /// Changes kept for the reporter. It takes them every few milliseconds; after an overflow, everything held is reported
 /// anew.
@@ -19,7 +27,9 @@ const CHANGES_MAX: usize = 1 << 18;
 /// Index of every block on disk.
 #[derive(Debug)]
 pub(super) struct Index {
-    places: HashTable<SegmentPlace>,
+    places: PlaceTable,
+    /// Number of records in all lists.
+    records: u64,
     /// By segment number.
     segments: Vec<Segment>,
     /// How many segments may exist.
@@ -41,6 +51,16 @@ pub(super) struct Index {
 pub(super) struct SegmentPlace {
     pub(super) segment: u32,
     pub(super) entry: u32,
+}
+
+impl SegmentPlace {
+    fn packed(self) -> u64 {
+        u64::from(self.segment) << ENTRY_BITS | u64::from(self.entry)
+    }
+
+    fn unpacked(place: u64) -> Self {
+        Self { segment: (place >> ENTRY_BITS) as u32, entry: (place % (1 << ENTRY_BITS)) as u32 }
+    }
 }
 
 /// Where to read a block, as found by a lookup.
@@ -154,7 +174,8 @@ impl Index {
     pub(super) fn new(segments: u32, numbers: u32) -> Self {
         let absent = || Segment { generation: 0, state: SegmentState::Absent, entries: Vec::new() };
         Self {
-            places: HashTable::new(),
+            places: PlaceTable::default(),
+            records: 0,
             segments: std::iter::repeat_with(absent).take(segments.max(numbers) as usize).collect(),
             segments_max: segments as usize,
             bytes: 0,
@@ -167,6 +188,19 @@ impl Index {
         }
     }
 
+    /// Makes room for so many records that are about to be found.
+    pub(super) fn expect(&mut self, records: usize) {
+        self.places.reserve(records);
+        if records > CHANGES_MAX {
+            self.changes.overflow();
+        }
+    }
+
+    /// Makes room for so many more records in the list of a segment.
+    pub(super) fn expect_in(&mut self, segment: u32, records: usize) {
+        self.segments[segment as usize].entries.reserve_exact(records);
+    }
+
     /// Whether a block of this contract was indexed since the start.
     pub(super) fn knows_contract(&self, contract: Checksum) -> bool {
         self.contracts.0.contains(&contract)
@@ -174,7 +208,9 @@ impl Index {
 
     /// Looks a block up.
     pub(super) fn find(&self, block: &BlockHash) -> Option<FoundOnDisk> {
-        let place = *self.places.find(block.name(), |place| self.entry(*place).block == *block)?;
+        let place =
+            self.places.find(block.name(), |place| self.entry(SegmentPlace::unpacked(place)).block == *block)?;
+        let place = SegmentPlace::unpacked(place);
         let entry = self.entry(place);
         Some(found(place, self.segments[place.segment as usize].generation, entry))
     }
@@ -191,7 +227,11 @@ impl Index {
         let FooterEntry { block, page, bytes, block_bytes, .. } = written;
         let entry =
             Entry { block, page, bytes, share: Entry::share(bytes, block_bytes), contract, owner, uses: 0, live };
+        if entries.len() == entries.capacity() {
+            entries.reserve_exact(entries.len() / 8 + 16);
+        }
         entries.push(entry);
+        self.records += 1;
         if !live {
             if known {
                 self.changes.push(TierChange::Removed(written.block));
@@ -201,9 +241,7 @@ impl Index {
         self.bytes += u64::from(written.bytes);
         self.saved_bytes += entry.saved_bytes();
         self.owned[usize::from(owner)] += u64::from(written.bytes);
-        let segments = &self.segments;
-        let hasher = |place: &SegmentPlace| segments[place.segment as usize].entries[place.entry as usize].block.name();
-        self.places.insert_unique(written.block.name(), place, hasher);
+        self.places.insert(written.block.name(), place.packed());
         if !known {
             self.changes.push(TierChange::Stored(written.block));
         }
@@ -246,7 +284,9 @@ impl Index {
 
     /// Sets the state of a segment.
     pub(super) fn set_state(&mut self, segment: u32, state: SegmentState) {
-        self.segments[segment as usize].state = state;
+        let segment = &mut self.segments[segment as usize];
+        segment.state = state;
+        segment.entries.shrink_to_fit();
     }
 
     /// Whether some segment that was begun earlier stays when this one is reclaimed.
@@ -278,6 +318,12 @@ impl Index {
     pub(super) fn next_absent(&self) -> Option<u32> {
         let made = self.segments.len() - self.count(SegmentState::Absent);
         self.first(SegmentState::Absent).filter(|_| made < self.segments_max)
+    }
+
+    /// Number of segments that are free, or may still be created.
+    pub(super) fn unused(&self) -> usize {
+        let made = self.segments.len() - self.count(SegmentState::Absent);
+        self.segments_max.saturating_sub(made) + self.count(SegmentState::Free)
     }
 
     /// The sealed segments, oldest first.
@@ -349,12 +395,11 @@ impl Index {
     /// Drops all records of a segment; returns how many blocks were lost.
     pub(super) fn empty(&mut self, segment: u32) -> usize {
         let entries = std::mem::take(&mut self.segments[segment as usize].entries);
+        self.records -= entries.len() as u64;
         let mut gone = 0;
         for (entry, number) in entries.iter().zip(0..).filter(|(entry, _)| entry.live) {
             let place = SegmentPlace { segment, entry: number };
-            if let Ok(found) = self.places.find_entry(entry.block.name(), |other| *other == place) {
-                found.remove();
-            }
+            self.places.remove(entry.block.name(), |other| other == place.packed());
             self.bytes -= u64::from(entry.bytes);
             self.saved_bytes -= entry.saved_bytes();
             self.owned[usize::from(entry.owner)] -= u64::from(entry.bytes);
@@ -446,7 +491,7 @@ impl Index {
 
     /// Number of records in all lists, including those that lookups no longer find: what takes memory.
     pub(super) fn entries(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.entries.len() as u64).sum()
+        self.records
     }
 
     /// Bytes of all blocks' data as stored.
@@ -462,7 +507,7 @@ impl Index {
     /// Memory that the index takes, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let lists: usize = self.segments.iter().map(|segment| segment.entries.capacity() * size_of::<Entry>()).sum();
-        self.places.allocation_size() + lists + self.segments.capacity() * size_of::<Segment>()
+        self.places.memory_bytes() + lists + self.segments.capacity() * size_of::<Segment>()
     }
 
     /// The log of changes.
@@ -476,9 +521,9 @@ impl Index {
 
     fn forget(&mut self, block: &BlockHash) -> Option<SegmentPlace> {
         let segments = &mut self.segments;
-        let block_at = |place: &SegmentPlace| segments[place.segment as usize].entries[place.entry as usize].block;
-        let found = self.places.find_entry(block.name(), |place| block_at(place) == *block).ok()?;
-        let (place, _) = found.remove();
+        let block_at = |place: SegmentPlace| segments[place.segment as usize].entries[place.entry as usize].block;
+        let place = self.places.remove(block.name(), |place| block_at(SegmentPlace::unpacked(place)) == *block)?;
+        let place = SegmentPlace::unpacked(place);
         self.cut.note_removed(place, block);
         let entry = &mut segments[place.segment as usize].entries[place.entry as usize];
         entry.live = false;

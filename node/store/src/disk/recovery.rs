@@ -11,9 +11,9 @@ use weft_types::Checksum;
 
 use super::device::Device;
 use super::format::{
-    FooterEntry, Life, PAGE_BYTES, RecordHeader, SegmentHeader, StoreId, Trailer, alias, footer_pages, pages,
+    FooterEntry, Life, PAGE_BYTES, Page, RecordHeader, SegmentHeader, StoreId, Trailer, alias, footer_pages, pages,
 };
-use super::index::{Index, SegmentState};
+use super::index::{Index, NUMBERS_MAX, SegmentState};
 use super::pages::PageBuffer;
 use super::tier::{DiskError, DiskOptions};
 use crate::AtRestKeys;
@@ -31,10 +31,6 @@ const FOOTER_BYTES: u64 = 16 << 10;
 /// How far to search for the next record after damage: 64 MiB, several times the longest write.
 const GAP_BYTES_MAX: u64 = 64 << 20;
 
-/// Segment numbers that are accepted: 65,536, each of which takes 40 bytes of memory. After a tier was made smaller,
-/// numbers can be higher than the count of its segments.
-const NUMBERS_MAX: u32 = 64 << 10;
-
 /// Bytes read at once during this search.
 const LOOK_BYTES: u64 = 1 << 20;
 
@@ -46,6 +42,8 @@ pub(super) struct Recovered {
     /// For the next segment.
     pub(super) generation: u64,
     pub(super) wear_bytes: u64,
+    /// The oldest segments, for whose blocks the index has no room. They count as reclaimed.
+    pub(super) dropped: Vec<u32>,
 }
 
 /// Counts for the log.
@@ -80,7 +78,18 @@ pub(super) fn recover(
         index.set_state(number, SegmentState::Free);
     }
     let store = headers.first().map_or(options.fresh_id, |header| header.store);
-    let mut recovered = Recovered { store, index, generation: 1, wear_bytes };
+    let (dropped, records) = beyond(device, &headers, options.blocks_max);
+    let (dropped, headers) = headers.split_at(dropped);
+    if !dropped.is_empty() {
+        tracing::warn!(
+            segments = dropped.len(),
+            blocks_max = options.blocks_max,
+            "disk tier: dropping the oldest segments, for whose blocks the index has no room (disk.index_memory)"
+        );
+    }
+    index.expect(to_len(records));
+    let dropped = dropped.iter().map(|header| header.segment).collect();
+    let mut recovered = Recovered { store, index, generation: 1, wear_bytes, dropped };
     let mut tally = Tally { empty_segments: free.len(), ..Tally::default() };
     for (done, header) in headers.iter().enumerate() {
         if done > 0 && done % PROGRESS == 0 {
@@ -105,6 +114,23 @@ pub(super) fn recover(
     Ok(recovered)
 }
 
+/// How many of the oldest segments the index has no room for, and how many records the footers of the others list. The
+/// newest is always kept.
+fn beyond(device: &dyn Device, headers: &[SegmentHeader], blocks_max: u64) -> (usize, u64) {
+    let mut page = PageBuffer::new(PAGE_BYTES);
+    let mut records = 0;
+    for (at, header) in headers.iter().enumerate().rev() {
+        let last = read(device, header.segment, header.segment_bytes - PAGE_BYTES as u64, page.bytes_mut());
+        let trailer = last.ok().and_then(|()| trailer_of(header, &page.pages_mut()[0]));
+        let more = trailer.map_or(0, |trailer| u64::from(trailer.entries).min(pages(header.segment_bytes)));
+        if records > 0 && records + more > blocks_max {
+            return (at + 1, records);
+        }
+        records += more;
+    }
+    (0, records)
+}
+
 /// Headers of the segments to keep, oldest first (so that of two records of a block, the later one counts), and numbers
 /// of those that count as empty: without a valid header, or written under another master key. If there are too many,
 /// empty segments are removed first, then the oldest. Also returns the highest wear in any header: the device stays as
@@ -124,7 +150,7 @@ fn keep(
     for number in numbers {
         let header = read_header(device, number);
         wear_bytes = header.as_ref().map_or(0, |header| header.wear_bytes).max(wear_bytes);
-        if number >= segments.max(NUMBERS_MAX) || !device.bytes(number).is_ok_and(|bytes| bytes == segment_bytes) {
+        if number >= NUMBERS_MAX || !device.bytes(number).is_ok_and(|bytes| bytes == segment_bytes) {
             tracing::warn!(segment = number, "disk tier: removing a segment of another size, with its blocks");
             drop(device.remove(number));
             continue;
@@ -181,6 +207,7 @@ impl Recovered {
             return;
         }
         self.index.set(header.segment, SegmentState::Sealed, header.generation);
+        self.index.expect_in(header.segment, entries.len());
         for entry in entries {
             if entry.is_tombstone() {
                 // An older version has removed a compressed block, which it knows under this hash.
@@ -198,16 +225,19 @@ fn read_header(device: &dyn Device, segment: u32) -> Option<SegmentHeader> {
     (header.segment == segment).then_some(header)
 }
 
+/// Decodes the last page of a segment; `None` unless it is a trailer of the same generation.
+fn trailer_of(header: &SegmentHeader, page: &Page) -> Option<Trailer> {
+    let trailer = Trailer::decode(page, header.store)?;
+    ((trailer.segment, trailer.generation) == (header.segment, header.generation)).then_some(trailer)
+}
+
 /// Entries of the segment's footer; `None` without a valid footer of the same generation.
 fn read_footer(device: &dyn Device, header: &SegmentHeader) -> Option<Vec<FooterEntry>> {
     let length = FOOTER_BYTES.min(header.segment_bytes);
     let start = header.segment_bytes - length;
     let mut end = PageBuffer::new(to_len(length));
     read(device, header.segment, start, end.bytes_mut()).ok()?;
-    let trailer = Trailer::decode(end.pages_mut().last()?, header.store)?;
-    if (trailer.segment, trailer.generation) != (header.segment, header.generation) {
-        return None;
-    }
+    let trailer = trailer_of(header, end.pages_mut().last()?)?;
     let table = trailer.table(header.segment_bytes)?;
     let entries = if table.start >= start {
         trailer.entries(&end.bytes()[to_len(table.start - start)..to_len(table.end - start)], header.store)?
@@ -219,7 +249,7 @@ fn read_footer(device: &dyn Device, header: &SegmentHeader) -> Option<Vec<Footer
     let first = table.start / PAGE_BYTES as u64;
     let inside =
         |entry: &FooterEntry| entry.page > 0 && u64::from(entry.page) + 1 + pages(u64::from(entry.bytes)) <= first;
-    entries.iter().all(inside).then_some(entries)
+    (entries.len() as u64 <= first && entries.iter().all(inside)).then_some(entries)
 }
 
 /// Bytes that were written to a segment with these records: its header, everything up to the last record, its footer.

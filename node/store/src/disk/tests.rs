@@ -19,6 +19,7 @@ pub(super) fn options(segments: u64) -> DiskOptions {
         owner: "n1".parse().unwrap(),
         fresh_id: StoreId([7; 16]),
         size: ByteSize::from_bytes(segments * SEGMENT_BYTES),
+        blocks_max: u64::MAX,
         segment_bytes: Some(ByteSize::from_bytes(SEGMENT_BYTES)),
         keys: None,
         rewrite_percent: 50,
@@ -206,14 +207,52 @@ fn wear_outlasts_a_change_of_the_master_key_and_of_the_segments_length() {
 
 #[test]
 fn the_oldest_segment_is_reclaimed_when_the_index_is_full() {
-    for (blocks_max, evicted) in [(8, 4), (16, 0)] {
+    for (blocks_max, evicted) in [(2, 12), (8, 8), (15, 4), (16, 0)] {
         let (tier, mut writer) = open(&device(), 8);
         writer.blocks_max = blocks_max;
         let all: Vec<u8> = (1..17).collect();
         append(&mut writer, &all).unwrap();
         assert_eq!(readable(&tier, 0..20), all[evicted..]);
         assert_eq!(tier.stats().evicted_blocks, evicted as u64);
+        assert_eq!(tier.shortage(), (evicted > 0).then_some(Shortage::Index));
+        assert_eq!(writer.has_unused_room(6144), evicted == 0);
     }
+}
+
+#[test]
+fn an_index_that_one_segment_would_overfill_stays_within_its_limit() {
+    let (tier, mut writer) = open(&device(), 8);
+    writer.blocks_max = 2;
+    for number in 0..20 {
+        append(&mut writer, &[number]).unwrap();
+        assert!(tier.contains(&hash(number)) && tier.index().entries() <= 2);
+    }
+}
+
+#[test]
+fn a_start_with_a_smaller_index_keeps_the_newest_blocks_and_the_others_stay_away() {
+    let device = device();
+    let (_, mut writer) = open(&device, 8);
+    append(&mut writer, &(1..=16).collect::<Vec<_>>()).unwrap();
+    writer.seal().unwrap();
+    let smaller = DiskOptions { blocks_max: 9, ..options(8) };
+    let (tier, mut writer) = DiskTier::open(Arc::clone(&device) as Arc<dyn Device>, smaller, Box::new(|| {})).unwrap();
+    assert_eq!((readable(&tier, 0..20), tier.shortage()), ((9..=16).collect(), Some(Shortage::Index)));
+    // They can no longer be removed, so a start with a larger index must not find them.
+    writer.write_tombstones().unwrap();
+    assert_eq!(readable(&open(&device, 8).0, 0..20), (9..=16).collect::<Vec<_>>());
+}
+
+#[test]
+fn tiers_that_share_a_quota_each_remove_their_part_of_the_excess() {
+    let mut tenants = crate::Tenants::default();
+    let quota = [(weft_types::Tier::Disk, 7 * 6144)].into();
+    tenants.add(crate::TenantShare { tenant: None, weight: 1, quota }, [Owner::NOBODY]);
+    let (tier, mut writer) = open(&device(), 8);
+    append(&mut writer, &[1, 2, 3, 4, 5, 6]).unwrap();
+    assert_eq!(tier.trim(&tenants, &tier.uses(&tenants)), 0, "alone");
+    let with_another = [(tenants.account(Owner::NOBODY), 12 * 6144)].into();
+    assert_eq!((tier.trim(&tenants, &with_another), readable(&tier, 0..9)), (3, vec![4, 5, 6]));
 }
 
 #[test]
@@ -282,7 +321,7 @@ fn cut_lists_every_block_of_one_moment_whatever_changes_meanwhile() {
 }
 
 #[test]
-fn a_full_file_system_makes_the_tier_smaller() {
+fn a_full_file_system_makes_the_tier_smaller_until_there_is_space_again() {
     let device = device();
     let (tier, mut writer) = open(&device, 100);
     append(&mut writer, &[1, 2, 3, 4, 5, 6, 7, 8, 9]).unwrap();
@@ -292,6 +331,10 @@ fn a_full_file_system_makes_the_tier_smaller() {
     }
     assert_eq!(tier.held().segments, 2, "three files: two with blocks, and the one that is next");
     assert!(readable(&tier, 50..60).len() > 4);
+    assert_eq!((tier.shortage(), tier.stats().io_errors, tier.stats().faults()), (Some(Shortage::Space), 1, 0));
+    device.set_faults(Faults::default());
+    append(&mut writer, &(60..100).collect::<Vec<_>>()).unwrap();
+    assert_eq!((readable(&tier, 60..100).len(), tier.shortage()), (40, None));
 }
 
 #[test]
@@ -450,8 +493,11 @@ fn the_index_takes_few_bytes_a_block() {
             },
         );
     }
+    for segment in 1..64 {
+        index.set_state(segment, index::SegmentState::Sealed);
+    }
     let each = index.memory_bytes() as f64 / index.len() as f64;
-    assert!(each < 80.0, "{each} bytes a block");
+    assert!(each < INDEXED_BYTES as f64, "{each} bytes a block");
 }
 
 /// As [`hash`], with a different index key for each number: leases name blocks by these.

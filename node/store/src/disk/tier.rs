@@ -14,12 +14,13 @@ use weft_types::{BlockHash, ByteSize, Checksum, NodeId, Tier};
 use super::compression::{Compression, Speeds};
 use super::device::Device;
 use super::format::{PAGE_BYTES, RecordHeader, Space, StoreId, pages};
-use super::index::{FoundOnDisk, Index, Record, SegmentState, Turn};
+use super::index::{ENTRY_BITS, FoundOnDisk, Index, NUMBERS_MAX, Record, SegmentState, Turn};
 use super::pages::{PageBuffer, is_aligned};
 use super::recovery::{self, Recovered};
 use super::removed::Removed;
+use super::shortage::Shortage;
 use super::stats::DiskStats;
-use super::writer::{DiskWriter, blocks_max};
+use super::writer::DiskWriter;
 use crate::{Account, AtRestKeys, Cleared, LeasedKeys, Tenants, TierChange, Unreadable};
 
 /// Fewest segments: one is being written, one is kept empty, and the rest can be read.
@@ -38,8 +39,8 @@ const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 /// Longest segment by default: 16 GiB, which the next start has to read after a crash.
 const SEGMENT_BYTES_MAX: u64 = 16 << 30;
 
-/// Most pages of a segment: their numbers fit into 32 bits, and offsets stay far from overflow.
-const PAGES_MAX: u64 = 1 << 31;
+/// Most pages of a segment, 64 GiB: the index has room for as many records.
+const PAGES_MAX: u64 = 1 << ENTRY_BITS;
 
 /// When a tenant is over its quota, a 64th of the quota is freed in addition to the excess.
 const TRIM_SHARE: u64 = 64;
@@ -57,6 +58,9 @@ pub struct DiskOptions {
     pub fresh_id: StoreId,
     /// Disk space for all segments.
     pub size: ByteSize,
+    /// Most records in the index, each of which takes [`INDEXED_BYTES`](super::INDEXED_BYTES). Beyond that, the oldest
+    /// segments are reclaimed, as when the tier is full.
+    pub blocks_max: u64,
     /// Length of a segment in a new store. Default: a 256th of the size, from 4 MiB to 16 GiB. An existing store keeps
     /// its own.
     pub segment_bytes: Option<ByteSize>,
@@ -75,8 +79,9 @@ pub struct DiskOptions {
 pub enum DiskError {
     /// The size is too small, or does not suit the length of a segment.
     #[error(
-        "the disk tier is too small: {size} in segments of {segment_bytes}, expected at least {SEGMENTS_MIN} segments \
-         of at least 64KiB"
+        "the disk tier is too {}: {size} on a drive in segments of {segment_bytes}, expected {SEGMENTS_MIN} to \
+         {NUMBERS_MAX} segments of at least 64KiB",
+        if .size.bytes() / u64::from(NUMBERS_MAX) >= .segment_bytes.bytes() { "large" } else { "small" }
     )]
     Size {
         /// Size of the tier, as configured.
@@ -141,6 +146,8 @@ pub struct DiskTier {
     pub(super) keys: Option<Arc<AtRestKeys>>,
     pub(super) stats: Mutex<DiskStats>,
     pub(super) speeds: Speeds,
+    /// See [`DiskTier::shortage`].
+    pub(super) shortage: Mutex<Option<Shortage>>,
     /// Memory for compressed data, for the next reads.
     buffers: Mutex<Vec<PageBuffer>>,
     index: Mutex<Index>,
@@ -150,6 +157,26 @@ pub struct DiskTier {
     leased: Mutex<Arc<LeasedKeys>>,
     pub(super) removed: Removed,
     changed: Box<dyn Fn() + Send + Sync>,
+}
+
+/// The blocks that a tier had at one moment. It has one cut at a time.
+#[derive(Debug)]
+pub struct DiskCut<'a> {
+    tier: &'a DiskTier,
+    _alone: MutexGuard<'a, ()>,
+}
+
+impl DiskCut<'_> {
+    /// Passes every block to `each`. Locks the index in steps, so that others wait for one segment at most.
+    pub fn list(self, mut each: impl FnMut(BlockHash)) {
+        let segments = self.tier.index.lock().segments();
+        for segment in 0..segments {
+            let blocks = self.tier.index.lock().list_segment(segment);
+            blocks.into_iter().for_each(&mut each);
+        }
+        let removed = self.tier.index.lock().end_cut();
+        removed.into_iter().for_each(each);
+    }
 }
 
 /// The data that was read differs from what was written.
@@ -162,6 +189,8 @@ pub(super) enum Bad {
     Io,
     /// The data is damaged, or there is no key for it.
     Unreadable(Unreadable),
+    /// The call failed for a [`Shortage`]: the next one may succeed.
+    Shortage,
     /// The block has another size than the requested one.
     OtherSize,
 }
@@ -178,7 +207,7 @@ impl DiskTier {
         changed: Box<dyn Fn() + Send + Sync>,
     ) -> Result<(Arc<Self>, DiskWriter), DiskError> {
         let (segment_bytes, segments) = options.check(&*device)?;
-        let Recovered { store, index, generation, wear_bytes } =
+        let Recovered { store, index, generation, wear_bytes, dropped } =
             recovery::recover(&*device, &options, segment_bytes, segments)?;
         let tier = Arc::new(Self {
             device,
@@ -189,6 +218,7 @@ impl DiskTier {
             keys: options.keys,
             stats: Mutex::new(DiskStats { wear_bytes, ..DiskStats::default() }),
             speeds: Speeds::default(),
+            shortage: Mutex::new(dropped.first().map(|_| Shortage::Index)),
             buffers: Mutex::default(),
             index: Mutex::new(index),
             cuts: Mutex::default(),
@@ -196,9 +226,12 @@ impl DiskTier {
             removed: Removed::default(),
             changed,
         });
+        for segment in dropped {
+            tier.removed.push_segment(segment);
+        }
         // Unlocking the index notifies the reporter of the blocks that were found.
         drop(tier.index());
-        let writer = DiskWriter::new(Arc::clone(&tier), generation, blocks_max(options.size), options.compression);
+        let writer = DiskWriter::new(Arc::clone(&tier), generation, options.blocks_max, options.compression);
         Ok((tier, writer))
     }
 
@@ -286,11 +319,12 @@ impl DiskTier {
         let mut buffers = [IoSliceMut::new(page.bytes_mut()), IoSliceMut::new(into)];
         let begun = Instant::now();
         if let Err(error) = self.device.read(found.place.segment, offset, &mut buffers) {
-            let to_log = count(&mut self.stats.lock().io_errors);
-            if let Some(errors) = to_log {
+            self.stats.lock().count_error(&error);
+            let errors = self.stats().io_errors;
+            if errors.is_power_of_two() {
                 tracing::warn!(%error, segment = found.place.segment, errors, "disk tier: cannot read a block");
             }
-            return Err(Bad::Io);
+            return Err(Shortage::of(&error).map_or(Bad::Io, |_| Bad::Shortage));
         }
         self.speeds.device.add(bytes, begun.elapsed());
         let header = RecordHeader::decode(&page.pages_mut()[0], self.store).ok_or(CORRUPT)?;
@@ -332,7 +366,7 @@ impl DiskTier {
 
     /// Drops a block whose record cannot be used, unless its segment was begun anew during the read.
     pub(super) fn drop_bad(&self, block: &BlockHash, found: &FoundOnDisk, bad: Bad) {
-        if bad == Bad::OtherSize {
+        if matches!(bad, Bad::OtherSize | Bad::Shortage) {
             return;
         }
         let locked = matches!(bad, Bad::Unreadable(Unreadable::NoKey | Unreadable::OtherKey));
@@ -398,11 +432,16 @@ impl DiskTier {
     /// Removes the oldest blocks of tenants that are over their quota, and a few more, so that not every new block
     /// needs another search. Their space is free when their segment is reclaimed. After a restart, they may be back
     /// until this is called. Returns how many were removed.
-    pub fn trim(&self, tenants: &Tenants) -> usize {
+    ///
+    /// `in_all`: the [uses](DiskTier::uses) of all tiers that share the quotas, this one included. Each removes the same
+    /// fraction of what it has.
+    pub fn trim(&self, tenants: &Tenants, in_all: &BTreeMap<Account, u64>) -> usize {
         let mut forgotten = 0;
         for (account, has) in self.uses(tenants) {
-            let Some(quota) = tenants.quota(account, Tier::Disk).filter(|quota| has > *quota) else { continue };
-            let excess = has - (quota - quota / TRIM_SHARE);
+            let all = in_all.get(&account).map_or(has, |all| has.max(*all));
+            let Some(quota) = tenants.quota(account, Tier::Disk).filter(|quota| all > *quota) else { continue };
+            let stays = u128::from(quota - quota / TRIM_SHARE) * u128::from(has) / u128::from(all);
+            let excess = has - u64::try_from(stays).unwrap_or(has);
             let mut index = self.index();
             let oldest = index.oldest_of(|owner| tenants.account(owner) == account, excess);
             forgotten += oldest.iter().filter(|block| index.remove(block)).count();
@@ -469,20 +508,31 @@ impl DiskTier {
 
     /// Passes every block to `each`, and takes the changes as [`DiskTier::take_changes`] does, both as of the moment of
     /// the call. Locks the index in steps, so that others wait for one segment at most.
-    pub fn cut(&self, mut each: impl FnMut(BlockHash)) -> Option<Vec<TierChange>> {
-        let _alone = self.cuts.lock();
-        let (segments, changes) = {
-            let mut index = self.index.lock();
-            index.begin_cut();
-            (index.segments(), index.changes().take())
-        };
-        for segment in 0..segments {
-            let blocks = self.index.lock().list_segment(segment);
-            blocks.into_iter().for_each(&mut each);
-        }
-        let removed = self.index.lock().end_cut();
-        removed.into_iter().for_each(each);
+    pub fn cut(&self, each: impl FnMut(BlockHash)) -> Option<Vec<TierChange>> {
+        let (cut, changes) = self.begin_cut();
+        cut.list(each);
         changes
+    }
+
+    /// The first half of [`DiskTier::cut`], which takes no time.
+    #[must_use]
+    pub fn begin_cut(&self) -> (DiskCut<'_>, Option<Vec<TierChange>>) {
+        let cut = DiskCut { tier: self, _alone: self.cuts.lock() };
+        let mut index = self.index.lock();
+        index.begin_cut();
+        (cut, index.changes().take())
+    }
+
+    /// Passes every block to `each`, but for those that come or go meanwhile. Locks the index in steps, and not while
+    /// `each` runs.
+    pub fn for_each(&self, mut each: impl FnMut(&BlockHash)) {
+        let segments = self.index.lock().written();
+        for segment in segments {
+            let records = self.index.lock().records(segment);
+            for record in records.iter().filter(|record| record.is_found) {
+                each(&record.block);
+            }
+        }
     }
 
     /// Whether the tier has had a block of this contract since it was opened.
@@ -509,6 +559,12 @@ impl DiskTier {
     #[must_use]
     pub fn segments(&self) -> Vec<SegmentHeld> {
         self.index.lock().list()
+    }
+
+    /// What keeps the tier from using all of its size, as of the last time that it needed room.
+    #[must_use]
+    pub fn shortage(&self) -> Option<Shortage> {
+        *self.shortage.lock()
     }
 
     /// Counters of the tier.
@@ -563,7 +619,9 @@ impl DiskOptions {
         }
         let segments = self.size.bytes().checked_div(header.segment_bytes).unwrap_or(0);
         match u32::try_from(segments) {
-            Ok(number) if (SEGMENTS_MIN..=GROWN_SEGMENTS_MAX).contains(&segments) => Ok((header.segment_bytes, number)),
+            Ok(number) if (SEGMENTS_MIN..=GROWN_SEGMENTS_MAX).contains(&segments) && suits(header.segment_bytes) => {
+                Ok((header.segment_bytes, number))
+            }
             _ => self.check_new(),
         }
     }
@@ -579,12 +637,17 @@ impl DiskOptions {
         let segment_bytes = asked / PAGE_BYTES as u64 * PAGE_BYTES as u64;
         let segments = size.checked_div(segment_bytes).unwrap_or(0);
         match u32::try_from(segments) {
-            Ok(number) if segments >= SEGMENTS_MIN && (16..=PAGES_MAX).contains(&pages(segment_bytes)) => {
+            Ok(number) if (SEGMENTS_MIN..=NUMBERS_MAX.into()).contains(&segments) && suits(segment_bytes) => {
                 Ok((segment_bytes, number))
             }
             _ => Err(DiskError::Size { size: self.size, segment_bytes: ByteSize::from_bytes(asked) }),
         }
     }
+}
+
+/// Whether segments may have this length.
+fn suits(segment_bytes: u64) -> bool {
+    (16..=PAGES_MAX).contains(&pages(segment_bytes))
 }
 
 /// Counts an event, and returns the new count if it is worth a log line: for the first event, the second, the fourth

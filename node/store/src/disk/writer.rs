@@ -17,7 +17,7 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use hashbrown::HashSet;
-use weft_types::{BlockHash, ByteSize, Checksum, Owner};
+use weft_types::{BlockHash, Checksum, Owner};
 
 use super::compression::{Compression, Judge};
 use super::format::{
@@ -26,6 +26,7 @@ use super::format::{
 };
 use super::index::{FoundOnDisk, SegmentState};
 use super::pages::{PageBuffer, is_aligned};
+use super::shortage::Shortage;
 use super::tier::DiskTier;
 use crate::{AtRestKeys, LeasedKeys};
 
@@ -38,19 +39,6 @@ const WRITE_BLOCKS_MAX: usize = 256;
 /// Bytes of blocks that are compressed before they are written: 4 MiB, so that little memory is needed. Devices run at
 /// full speed with writes of this length, too.
 const COMPRESSED_AT_ONCE: u64 = 4 << 20;
-
-/// Blocks that the index of a tier may hold: 4 Mi, which take 360 MiB of memory.
-const BLOCKS_MAX: u64 = 4 << 20;
-
-/// Larger tiers may index one block for each MiB.
-const BYTES_PER_BLOCK: u64 = 1 << 20;
-
-/// Most blocks that the index of a tier of this size holds, give or take those of one segment. Beyond that, the oldest
-/// segments are reclaimed, as when the tier is full.
-#[must_use]
-pub fn blocks_max(size: ByteSize) -> u64 {
-    BLOCKS_MAX.max(size.bytes() / BYTES_PER_BLOCK)
-}
 
 /// A block to be written.
 #[derive(Clone, Copy, Debug)]
@@ -103,9 +91,10 @@ pub struct DiskWriter {
     judge: Judge,
     /// Memory for the compressed blocks of a batch.
     compressed: Vec<u8>,
-    /// Creating a segment failed: from then on, the tier makes do with those that it has.
+    /// Creating a segment failed the last time: the tier makes do with those that it has, and tries again whenever it
+    /// begins one.
     no_more_segments: bool,
-    /// See [`blocks_max`].
+    /// See [`super::DiskOptions::blocks_max`].
     pub(super) blocks_max: u64,
 }
 
@@ -206,9 +195,12 @@ impl DiskWriter {
     /// Whether so many bytes of blocks can be written without evicting any.
     #[must_use]
     pub fn has_unused_room(&self, bytes: u64) -> bool {
+        let is_short = self.tier.shortage().is_some();
         let index = self.tier.index();
-        let absent = if self.no_more_segments { 0 } else { index.count(SegmentState::Absent) };
-        let unused = (absent + index.count(SegmentState::Free)) as u64;
+        if is_short && index.len() > 0 {
+            return false;
+        }
+        let unused = index.unused() as u64;
         // As above. One is always kept empty.
         (bytes + bytes / 2).div_ceil(self.tier.segment_bytes) < unused
     }
@@ -267,12 +259,21 @@ impl DiskWriter {
 
     fn append_new(&mut self, blocks: &[Outgoing<'_>]) -> Result<(), WriteError> {
         let mut rest = blocks;
+        let mut has_tried = false;
         while !rest.is_empty() {
-            let count = self.fitting(rest);
-            if count == 0 {
+            if self.fitting(rest) == 0 {
                 self.roll()?;
+            }
+            let mut count = self.fitting(rest);
+            // Making room may rewrite blocks, and leave no space: then it is not tried again before something is written.
+            if !std::mem::replace(&mut has_tried, true) {
+                self.make_room_in_index(count)?;
+                count = self.fitting(rest);
+            }
+            if count == 0 {
                 continue;
             }
+            has_tried = false;
             let (now, later) = rest.split_at(count);
             self.write(now, None)?;
             let mut stats = self.tier.stats.lock();
@@ -312,7 +313,7 @@ impl DiskWriter {
     }
 
     fn failed(&self, operation: &'static str, source: std::io::Error) -> WriteError {
-        self.tier.stats.lock().io_errors += 1;
+        self.tier.stats.lock().count_error(&source);
         WriteError { operation, source }
     }
 
@@ -355,7 +356,7 @@ impl DiskWriter {
         let mut entries = Vec::with_capacity(blocks.len());
         for ((outgoing, header), sequence) in blocks.iter().zip(self.headers.pages_mut()).zip(active.records..) {
             let block = &outgoing.block;
-            // A segment has fewer than 2^31 pages, and a block fewer than 2^32 bytes: both were checked.
+            // A segment has at most 2^24 pages, and a block fewer than 2^32 bytes: both were checked.
             let at = u32::try_from(page).unwrap_or(u32::MAX);
             let mut record = RecordHeader {
                 segment: active.segment,
@@ -441,22 +442,44 @@ impl DiskWriter {
         page.bytes_mut().copy_from_slice(&header.encode());
         let begun = self.tier.write(segment, 0, &mut [IoSlice::new(page.bytes())]);
         if let Err(source) = begun.and_then(|()| self.tier.device.sync(segment)) {
-            self.tier.index().set_state(segment, SegmentState::Failed);
+            let state = Shortage::of(&source).map_or(SegmentState::Failed, |_| SegmentState::Free);
+            self.tier.index().set_state(segment, state);
             return Err(self.failed("begin a segment", source));
         }
         self.tier.index().set(segment, SegmentState::Active, generation);
         self.active = Some(Active { segment, generation, page: 1, records: 0 });
         self.judge.begin_segment();
-        while self.knows_too_many() && self.reclaim() {}
         let full = self.no_more_segments || self.tier.index().next_absent().is_none();
         if full && self.tier.index().first(SegmentState::Free).is_none() {
+            if !self.no_more_segments {
+                // It is as large as it should be.
+                self.tier.shortage.lock().take();
+            }
             self.reclaim();
         }
         Ok(())
     }
 
-    fn knows_too_many(&self) -> bool {
-        self.tier.index().entries() > self.blocks_max
+    /// Reclaims the oldest segments until the index has room for so many more records, or only has those that were
+    /// rewritten for that.
+    fn make_room_in_index(&mut self, records: usize) -> Result<(), WriteError> {
+        let is_full = |writer: &Self| writer.tier.index().entries() + records as u64 > writer.blocks_max;
+        if !is_full(self) {
+            return Ok(());
+        }
+        if self.tier.shortage.lock().replace(Shortage::Index).is_none() {
+            tracing::warn!(
+                blocks_max = self.blocks_max,
+                "disk tier: the index is full before the disk is, so the oldest blocks make room: raise disk.index_memory"
+            );
+        }
+        while is_full(self) && self.reclaim() {}
+        // The active segment alone fills it.
+        if is_full(self) && self.active.is_some_and(|active| active.records > 0) {
+            self.roll()?;
+            self.reclaim();
+        }
+        Ok(())
     }
 
     fn free_segment(&mut self) -> Result<u32, WriteError> {
@@ -464,27 +487,38 @@ impl DiskWriter {
             let index = self.tier.index();
             (index.first(SegmentState::Free), index.next_absent())
         };
-        if let Some(segment) = free {
+        if let Some(segment) = free.filter(|_| !self.no_more_segments) {
             return Ok(segment);
         }
         let oldest = self.victim(&self.tier.leased());
-        if let Some(segment) = absent.filter(|_| !self.no_more_segments) {
-            match self.tier.device.create(segment, self.tier.segment_bytes) {
+        if let Some(segment) = absent {
+            match self.grow(segment) {
                 Ok(()) => return Ok(segment),
-                // There is no segment to reclaim either: the next write tries again.
-                Err(source) if oldest.is_none() => return Err(self.failed("make a segment", source)),
+                // There is no other segment either: the next write tries again.
+                Err(source) if free.or(oldest).is_none() => return Err(self.failed("make a segment", source)),
+                Err(_) if self.no_more_segments => {}
                 Err(source) => {
                     let error = self.failed("make another segment", source);
-                    let remedy = "free space in its file system, and restart the node";
-                    tracing::warn!(%error, "the disk tier cannot grow further: {remedy}");
+                    tracing::warn!(%error, "the disk tier cannot grow for now, so the oldest blocks make room");
                     self.no_more_segments = true;
                 }
             }
         }
-        let nothing = || WriteError { operation: "find a segment", source: std::io::ErrorKind::StorageFull.into() };
+        if let Some(segment) = free {
+            return Ok(segment);
+        }
+        let nothing = || WriteError { operation: "find a segment", source: std::io::Error::other("all have failed") };
         let oldest = oldest.ok_or_else(nothing)?;
         self.free(oldest);
         Ok(oldest)
+    }
+
+    /// Creates a segment, and records what that lacks.
+    fn grow(&mut self, segment: u32) -> std::io::Result<()> {
+        let created = self.tier.device.create(segment, self.tier.segment_bytes);
+        *self.tier.shortage.lock() = created.as_ref().err().and_then(Shortage::of);
+        self.no_more_segments &= created.is_err();
+        created
     }
 
     /// The segment to reclaim next: the oldest, except for those that leased blocks fill by more than half. If that

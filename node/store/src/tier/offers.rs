@@ -84,7 +84,7 @@ impl HostTier {
     }
 
     /// Queues a complete block for the tier below because it is about to leave this one.
-    fn offer_before_eviction(&mut self, slot: SlotIndex) {
+    pub(super) fn offer_before_eviction(&mut self, slot: SlotIndex) {
         if let State::Complete(kept) = &mut self.slots[slot.index()].state {
             kept.offered = true;
             self.queue_offer(slot.index());
@@ -108,7 +108,7 @@ impl HostTier {
     fn look_ahead(&mut self) -> bool {
         let slots = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
         let window = (slots / WINDOW_SHARE).clamp(1, WINDOW_MAX) as usize;
-        let room = self.free.len() + (self.ready - self.fresh) as usize;
+        let room = self.room();
         if self.to_offer.is_none() || room >= window || self.new_since_look < (window / NEW_SHARE).max(1) {
             return false;
         }

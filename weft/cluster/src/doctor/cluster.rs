@@ -17,6 +17,7 @@ use super::bucket;
 use super::clocks;
 use super::engines;
 use super::finding::{Finding, State};
+use super::tiers;
 use super::versions;
 use crate::cluster::{Cluster, ClusterArgs, target};
 use crate::identities::IdentitySummary;
@@ -76,6 +77,7 @@ async fn ask_all(cluster: &Cluster, engines: bool) -> Vec<Finding> {
     let others = pass_over("nodes", &mut nodes);
     findings.extend(of_nodes(cluster, &nodes).await);
     findings.extend(others);
+    findings.extend(tiers::check(&cluster.fabric, &nodes).await);
     findings.extend(bucket::check(&cluster.fabric, &nodes).await);
     findings.extend(of_missing_nodes(&roster));
     findings.push(versions::check(&cluster.fabric, &answering(&answers), &roster).await);
