@@ -9,7 +9,6 @@ metadata:
     limits: {memory: 8Gi}
 node:
   hostMemory: 256GiB
-  overhead: 4GiB
   cpu: "4"
 router:
   autoscaling:

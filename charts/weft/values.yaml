@@ -85,17 +85,17 @@ node:
   checkHosts: true
   # Shared memory for blocks on each GPU host, such as `64GiB`. It is allocated completely at start.
   hostMemory: 32GiB
-  # Memory of the daemon in addition to `hostMemory`. The default is sufficient for all tiers below. A daemon that may need more refuses to start, and reports the reason.
-  overhead: 2GiB
+  # Memory of the daemon in addition to `hostMemory`. Default: what it needs to fill the tiers below with small blocks: 2GiB, and 256MiB for each TiB of them. With less, its indexes are smaller; a daemon with too little refuses to start, and reports the reason.
+  overhead: ""
   # Whether to use reserved huge pages of 2 MiB. Enable this if the hosts have reserved huge pages: the daemon always uses them if there are any, but Kubernetes allows this only for pods that request them.
   hugePages: false
   # Disk tier on local flash, below host memory. Its blocks survive a restart of the daemon.
   disk:
-    # Folder on an NVMe device of the host, such as `/mnt/nvme/weft`. Default: no disk tier.
+    # Folder on an NVMe device of the host, such as `/mnt/nvme/weft`, or a list with a folder on each device. Default: no disk tier.
     path: ""
-    # Disk space for the tier, such as `2TiB`. The tier grows to this size.
+    # Disk space for the tier, of all devices together, such as `2TiB`. The tier grows to this size.
     size: ""
-    # Blocks to write to disk: `seen_twice` writes only blocks that were reused, which reduces flash wear; `all` writes all blocks.
+    # Blocks to write to a disk that is full: `seen_twice` writes only blocks that were reused, which reduces flash wear; `all` writes all blocks.
     admission: seen_twice
   # Object storage tier below the others, shared by all node daemons. Its blocks survive the loss of any host.
   object:

@@ -195,6 +195,17 @@ def test_the_memory_of_a_node_is_its_host_memory_and_an_overhead():
     assert resources["limits"] == {"memory": "512Mi", "hugepages-2Mi": f"{64 * 1024}Mi"}
 
 
+def test_each_drive_is_mounted_and_the_node_gets_memory_for_their_index():
+    for paths in ("{/mnt/a,/mnt/b}", "/mnt/a\\, /mnt/b"):
+        objects = Objects(template("--set", f"node.disk.path={paths}", "--set", "node.disk.size=28TiB"))
+        pod = objects["DaemonSet/weft-node"]["spec"]["template"]["spec"]
+        hosts = {volume["name"]: volume.get("hostPath", {}).get("path") for volume in pod["volumes"]}
+        mounted = {mount["mountPath"]: hosts[mount["name"]] for mount in pod["containers"][0]["volumeMounts"]}
+        config = tomllib.loads(objects["ConfigMap/weft-node"]["data"]["weft.toml"])
+        assert [mounted[path] for path in config["disk"]["path"]] == ["/mnt/a", "/mnt/b"]
+        assert pod["containers"][0]["resources"]["limits"]["memory"] == f"{32 * 1024 + 2000 + 2 * 64 + 28 * 256}Mi"
+
+
 def test_a_rollout_of_nodes_takes_as_many_at_a_time_as_it_may(default, everything):
     at_a_time = lambda node: node["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"]
     assert at_a_time(default["DaemonSet/weft-node"]) == 1

@@ -190,8 +190,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of a node daemon has errors
-          description: '{{ $value | printf "%.0f" }} reads or writes failed in 6 hours. Blocks that cannot be read are computed again. If errors continue, the disk tier is disabled.'
+          description: '{{ $value | printf "%.0f" }} reads or writes failed in 6 hours. Blocks that cannot be read are computed again. If errors continue, the drive is no longer used.'
           runbook_url: docs/runbooks/WeftDiskErrors.md
+      - alert: WeftDriveLost
+        expr: sum by (namespace, pod, instance, drive) (weft_node_drive_phase{phase=~"aside|hangs"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A node daemon does not use one of its drives
+          description: "{{ $labels.drive }} has failed or hangs. Its blocks are fetched from other nodes or computed again."
+          runbook_url: docs/runbooks/WeftDriveLost.md
+      - alert: WeftTierLimited
+        expr: weft_node_limit_reached > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A tier of a node daemon holds less than its size
+          description: "The limit {{ $labels.limit }} is reached, so blocks are evicted early. `weft doctor` names the setting."
+          runbook_url: docs/runbooks/WeftTierLimited.md
       - alert: WeftDiskCorrupt
         expr: sum by (namespace, pod, instance) (increase(weft_node_checksum_failures_total{source="disk"}[6h])) > 0
         labels: {severity: warning}

@@ -61,6 +61,31 @@ app.kubernetes.io/component: {{ .component }}
 {{- mulf (toString . | trimSuffix $unit) (get $units $unit) | ceil | int64 -}}
 {{- end -}}
 
+{{/* The drives of a node daemon, as JSON: the volume of each, its folder on the host, and where the daemon sees it. */}}
+{{- define "weft.drives" -}}
+{{- $paths := .Values.node.disk.path -}}
+{{- if kindIs "string" $paths -}}
+{{- $paths = regexReplaceAll "\\s*,\\s*/" $paths "\n/" | splitList "\n" | compact -}}
+{{- end -}}
+{{- $drives := list -}}
+{{- range $index, $path := $paths -}}
+{{- $name := eq $index 0 | ternary "disk" (printf "disk-%d" $index) -}}
+{{- $drives = append $drives (dict "name" $name "host" $path "mount" (printf "/var/lib/weft-%s" $name)) -}}
+{{- end -}}
+{{- toJson $drives -}}
+{{- end -}}
+
+{{/* Memory of a node daemon besides its host memory, in MiB. A test in node/src/node/memory.rs compares it with its needs. */}}
+{{- define "weft.overhead" -}}
+{{- $drives := include "weft.drives" . | fromJsonArray -}}
+{{- with .Values.node -}}
+{{- $mib := add 1984 (div (include "weft.mib" .hostMemory) 2048) (mul 64 (len $drives)) -}}
+{{- if $drives }}{{ $mib = add $mib (div (include "weft.mib" .disk.size) 4096) }}{{ end -}}
+{{- if .object.url }}{{ $mib = add $mib (min 8192 (div (include "weft.mib" .object.size) 4096)) }}{{ end -}}
+{{- if .overhead }}{{ include "weft.mib" .overhead }}{{ else }}{{ max 2048 $mib }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Fabric address of a member of this release: a Service of its own, so that it stays while pods come and go. */}}
 {{- define "weft.memberAddress" -}}
 {{ include "weft.fullname" .root }}-metadata-{{ .member }}.{{ .root.Release.Namespace }}.svc:7400

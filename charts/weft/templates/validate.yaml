@@ -25,7 +25,7 @@
 {{- fail (printf "image.repository is %s: set only the name here, the tag in image.tag, and a digest in image.digest." .image.repository) }}
 {{- end }}
 {{- if and .node.enabled .node.disk.path (not .node.disk.size) }}
-{{- fail "node.disk.path is set and node.disk.size is empty: set how much of the device the tier may use, such as --set node.disk.size=2TiB." }}
+{{- fail "node.disk.path is set and node.disk.size is empty: set how much of all its drives the tier may use, such as --set node.disk.size=2TiB." }}
 {{- end }}
 {{- if and .node.enabled .node.object.url (not .node.object.size) }}
 {{- fail "node.object.url is set and node.object.size is empty: set how much all node daemons together may store there, such as --set node.object.size=10TiB." }}
@@ -112,6 +112,8 @@
 {{- end }}
 {{- if and .Release.IsInstall .Values.node.enabled .Values.node.checkHosts }}
 {{- $selector := include "weft.nodeSelector" . }}
+{{- $folders := list .Values.node.socketDir .Values.node.stateDir }}
+{{- range include "weft.drives" . | fromJsonArray }}{{ $folders = append $folders .host }}{{ end }}
 {{- $folder := printf "weft-%s" .Release.Namespace }}
 {{- $release := list .Release.Namespace .Release.Name }}
 {{- range (lookup "apps/v1" "DaemonSet" "" "").items }}
@@ -119,7 +121,7 @@
 {{- $its := list .metadata.namespace (get $labels "app.kubernetes.io/instance") }}
 {{- if and (eq (get $labels "app.kubernetes.io/part-of") "weft") (not (deepEqual $its $release)) (eq (toJson (.spec.template.spec.nodeSelector | default dict)) $selector) }}
 {{- range .spec.template.spec.volumes }}
-{{- if and .hostPath (has .hostPath.path (list $.Values.node.socketDir $.Values.node.stateDir $.Values.node.disk.path)) }}
+{{- if and .hostPath (has .hostPath.path $folders) }}
 {{- fail (printf "node daemons of the release %s in namespace %s already use %s on these hosts, and a folder belongs to one cluster. Give this release its own folders, such as --set node.socketDir=/run/%s,node.stateDir=/var/lib/%s, or other hosts with node.nodeSelector." (last $its) (first $its) .hostPath.path $folder $folder) }}
 {{- end }}
 {{- end }}

@@ -20,7 +20,7 @@ data:
     {{- if .path }}
 
     [disk]
-    path = "/var/lib/weft-disk"
+    path = [{{ range $index, $drive := include "weft.drives" $ | fromJsonArray }}{{ if $index }}, {{ end }}{{ $drive.mount | quote }}{{ end }}]
     size = {{ include "weft.size" .size | quote }}
     admission = {{ .admission | quote }}
     {{- end }}

@@ -1,7 +1,8 @@
 {{- if .Values.node.enabled }}
 {{- $component := dict "root" . "component" "node" }}
 {{- with .Values.node }}
-{{- $overhead := include "weft.mib" .overhead | int64 }}
+{{- $overhead := include "weft.overhead" $ | int64 }}
+{{- $drives := include "weft.drives" $ | fromJsonArray }}
 {{- $memory := include "weft.mib" .hostMemory | int64 }}
 apiVersion: apps/v1
 kind: DaemonSet
@@ -53,7 +54,7 @@ spec:
         - name: prepare
           image: {{ include "weft.image" $ }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
-          args: [prepare, --uid=65532, /run/weft, /var/lib/weft{{ if .disk.path }}, /var/lib/weft-disk{{ end }}]
+          args: [prepare, --uid=65532, /run/weft, /var/lib/weft{{ range $drives }}, --drive, {{ .mount }}{{ end }}]
           securityContext:
             runAsNonRoot: false
             runAsUser: 0
@@ -69,8 +70,8 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /run/weft}
             - {name: state, mountPath: /var/lib/weft}
-            {{- if .disk.path }}
-            - {name: disk, mountPath: /var/lib/weft-disk}
+            {{- range $drives }}
+            - {name: {{ .name }}, mountPath: {{ .mount }}}
             {{- end }}
         {{- include "weft.certificates" (dict "root" $ "of" (list "node/$(NODE_NAME)") "env" $name) | trim | nindent 8 }}
       containers:
@@ -122,8 +123,8 @@ spec:
             - {name: identity, mountPath: /identity, readOnly: true}
             - {name: socket, mountPath: /run/weft}
             - {name: state, mountPath: /var/lib/weft}
-            {{- if .disk.path }}
-            - {name: disk, mountPath: /var/lib/weft-disk}
+            {{- range $drives }}
+            - {name: {{ .name }}, mountPath: {{ .mount }}}
             {{- end }}
             {{- if .atRestSecret }}
             - {name: at-rest, mountPath: /at-rest, readOnly: true}
@@ -137,9 +138,9 @@ spec:
           hostPath: {path: {{ .socketDir }}, type: DirectoryOrCreate}
         - name: state
           hostPath: {path: {{ .stateDir }}, type: DirectoryOrCreate}
-        {{- if .disk.path }}
-        - name: disk
-          hostPath: {path: {{ .disk.path }}, type: DirectoryOrCreate}
+        {{- range $drives }}
+        - name: {{ .name }}
+          hostPath: {path: {{ .host | quote }}, type: DirectoryOrCreate}
         {{- end }}
         {{- with .atRestSecret }}
         - name: at-rest
