@@ -4,7 +4,7 @@
 //! fingerprint[i] = xxh3(second half of chunk i, seeded with xxh3(first half, seeded with fingerprint[i-1]))
 //! fingerprint[-1] = a random seed of this process; or one made of model and salt, if other routers need the same
 //! ```
-//! A chunk is 64 tokens or, without a tokenizer, 256 bytes of the request's prompt, which is about as much. A
+//! A chunk is 256 bytes of a conversation's [content](crate::content), or 64 tokens, which is about as much. A
 //! fingerprint stands for the chunk and everything before it, and reveals nothing to anybody who does not know the
 //! seed.
 
@@ -20,36 +20,21 @@ pub struct Fingerprints(Arc<[u64]>);
 impl Fingerprints {
     /// Tokens of a chunk.
     pub const CHUNK_TOKENS: u32 = 64;
-    const CHUNK_BYTES: usize = Self::CHUNK_TOKENS as usize * size_of::<u32>();
+    /// Bytes of a chunk.
+    pub const CHUNK_BYTES: usize = Self::CHUNK_TOKENS as usize * size_of::<u32>();
 
-    /// Fingerprints of a prompt whose tokens are known.
+    /// Fingerprints of a prompt's tokens.
     pub fn of_tokens(seed: u64, tokens: &[u32]) -> Self {
-        let bytes = |chunk: &[u32]| {
+        let mut last = seed;
+        let fingerprint = |chunk: &[u32]| {
             let mut bytes = [0; Self::CHUNK_BYTES];
             for (out, token) in bytes.chunks_exact_mut(size_of::<u32>()).zip(chunk) {
                 out.copy_from_slice(&token.to_le_bytes());
             }
-            bytes
-        };
-        Self::of_chunks(seed, tokens.chunks_exact(Self::CHUNK_TOKENS as usize).map(bytes))
-    }
-
-    /// Fingerprints of a prompt that was not tokenised, from the parts of the body that it is made of.
-    pub(crate) fn of_bytes(seed: u64, parts: [&[u8]; 3]) -> Self {
-        // The chained iterator knows its length, so that memory is allocated once.
-        let [first, second, third] = parts.map(|part| part.chunks_exact(Self::CHUNK_BYTES));
-        Self::of_chunks(seed, first.chain(second).chain(third))
-    }
-
-    fn of_chunks<C: AsRef<[u8]>>(seed: u64, chunks: impl Iterator<Item = C>) -> Self {
-        /// Short enough for xxh3 to hash it with the seed itself, without deriving a secret from that first.
-        const BYTES_AT_ONCE: usize = Fingerprints::CHUNK_BYTES / 2;
-        let mut last = seed;
-        let fingerprint = |chunk: C| {
-            last = chunk.as_ref().chunks(BYTES_AT_ONCE).fold(last, |seed, half| xxh3_64_with_seed(half, seed));
+            last = following(last, &bytes);
             last
         };
-        Self(chunks.map(fingerprint).collect())
+        Self(tokens.chunks_exact(Self::CHUNK_TOKENS as usize).map(fingerprint).collect())
     }
 
     /// One for each chunk.
@@ -84,6 +69,70 @@ impl From<Vec<u64>> for Fingerprints {
     }
 }
 
+/// Makes the fingerprints of content that comes in pieces.
+pub(crate) struct Fingerprinter {
+    chunks: Vec<u64>,
+    /// The last of them, or the seed.
+    last: u64,
+    /// The chunk that has begun, of which so many bytes are `filled`.
+    open: [u8; Fingerprints::CHUNK_BYTES],
+    filled: usize,
+}
+
+impl Fingerprinter {
+    /// `expected`: about how many bytes will come.
+    pub(crate) fn new(seed: u64, expected: usize) -> Self {
+        let chunks = Vec::with_capacity(expected / Fingerprints::CHUNK_BYTES);
+        Self { chunks, last: seed, open: [0; _], filled: 0 }
+    }
+
+    pub(crate) fn push(&mut self, mut bytes: &[u8]) {
+        while let Some((first, rest)) = bytes.split_at_checked(Fingerprints::CHUNK_BYTES - self.filled) {
+            let mut chunk = first;
+            if self.filled > 0 {
+                self.open[self.filled..].copy_from_slice(first);
+                chunk = &self.open;
+            }
+            self.last = following(self.last, chunk);
+            self.chunks.push(self.last);
+            self.filled = 0;
+            bytes = rest;
+        }
+        self.open[self.filled..][..bytes.len()].copy_from_slice(bytes);
+        self.filled += bytes.len();
+    }
+
+    /// Adds so many zeros.
+    pub(crate) fn pad(&mut self, bytes: usize) {
+        const ZEROS: [u8; Fingerprints::CHUNK_BYTES] = [0; _];
+        for _ in 0..bytes / ZEROS.len() {
+            self.push(&ZEROS);
+        }
+        self.push(&ZEROS[..bytes % ZEROS.len()]);
+    }
+
+    /// Length of the content so far.
+    pub(crate) fn bytes(&self) -> usize {
+        self.chunks.len() * Fingerprints::CHUNK_BYTES + self.filled
+    }
+
+    /// Fingerprint of the content so far.
+    pub(crate) fn so_far(&self) -> u64 {
+        following(self.last, &self.open[..self.filled])
+    }
+
+    pub(crate) fn finish(self) -> Fingerprints {
+        self.chunks.into()
+    }
+}
+
+/// Fingerprint of a chunk, or of its beginning, after the `last` one.
+fn following(last: u64, chunk: &[u8]) -> u64 {
+    /// Short enough for xxh3 to hash it with the seed itself, without deriving a secret from that first.
+    const BYTES_AT_ONCE: usize = Fingerprints::CHUNK_BYTES / 2;
+    chunk.chunks(BYTES_AT_ONCE).fold(last, |seed, half| xxh3_64_with_seed(half, seed))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -97,7 +146,19 @@ mod tests {
         assert_eq!((ours.tokens(), ours.common_tokens(&theirs), ours.common_tokens(&ours)), (256, 128, 256));
         assert_eq!(ours.common_tokens(&Fingerprints::of_tokens(2, &tokens)), 0, "another process, other fingerprints");
         assert_ne!(ours.chunks()[3], theirs.chunks()[3], "equal chunks after a difference are not the same beginning");
-        let text = [b'a'; 1000];
-        assert_eq!(Fingerprints::of_bytes(1, [&text, &text, &[]]).tokens(), 6 * 64);
+    }
+
+    #[test]
+    fn content_has_the_same_fingerprints_in_pieces_of_any_size() {
+        let text: Vec<u8> = (0..=255).cycle().take(2000).collect();
+        let in_pieces = |size| {
+            let mut fingerprinter = Fingerprinter::new(1, 0);
+            for piece in text.chunks(size) {
+                fingerprinter.push(piece);
+            }
+            (fingerprinter.bytes(), fingerprinter.so_far(), fingerprinter.finish())
+        };
+        assert_eq!([1, 100, 256, 700].map(in_pieces), [2000; 4].map(in_pieces));
+        assert_eq!(in_pieces(2000).2.tokens(), 7 * 64);
     }
 }

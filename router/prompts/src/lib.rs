@@ -11,6 +11,7 @@
 //! - where a prompt goes: `weft_policy` decides that.
 
 pub mod caller;
+pub mod content;
 pub mod fingerprints;
 pub mod history;
 pub mod keeper;
@@ -18,5 +19,8 @@ pub mod nodes;
 pub mod prefetch_hints;
 pub mod promise;
 pub mod prompt;
+pub mod retention;
 pub mod scan;
 pub mod sessions;
+
+mod walk;

@@ -29,12 +29,14 @@ use self::readers::Readers;
 pub use self::surface::Surface;
 use self::under_key::UnderKey;
 use crate::caller::Caller;
+use crate::content::Outline;
 use crate::fingerprints::Fingerprints;
 use crate::history::{self, History};
 use crate::keeper::StoredPrompt;
 use crate::prefetch_hints::Hint;
 use crate::promise::Promise;
-use crate::scan::{BadRequest, Retention, Scan};
+use crate::retention::Retention;
+use crate::scan::{BadRequest, Scan};
 use crate::sessions::Sessions;
 
 /// A prompt, with what the policy needs to know about it.
@@ -82,8 +84,9 @@ impl Prompt {
     const BYTES_A_TOKEN: usize = 4;
 
     fn by_size(seed: u64, scan: &Scan<'_>) -> Self {
-        let fingerprints = Fingerprints::of_bytes(seed, scan.prompt());
-        let bytes = match scan.prompt_bytes() {
+        let outline = Outline::of(seed, scan);
+        let fingerprints = outline.fingerprints.clone();
+        let bytes = match outline.size() {
             // The prompt is in other members, as for `/rerank`: the whole body stands for it.
             0 => scan.text_bytes,
             bytes => bytes,

@@ -7,10 +7,7 @@
 
 mod chat;
 mod form;
-mod media;
 mod names;
-mod retention;
-mod string;
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -21,11 +18,8 @@ use http::header::CONTENT_TYPE;
 use memchr::{memchr, memmem};
 use weft_engines::pieces::Pieces;
 
-pub use self::retention::Retention;
 use crate::prompt::Surface;
-
-/// Values that are nested deeper than this are refused: engines' parsers stop well before.
-const DEPTH_MAX: usize = 512;
+use crate::walk::{Step, Walk, media};
 
 /// A request that no engine would take, with the reason for its client.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -47,31 +41,25 @@ pub struct Scan<'a> {
     pub has_priority: bool,
     /// The members that the prompt is made of, in the order in which templates use them: tools, system, messages or
     /// text.
-    prompt: [Part<'a>; 3],
+    prompt: [&'a [u8]; 3],
     /// Size of the whole body in bytes, with each file in it counted as 16 KiB at most.
     pub text_bytes: usize,
     /// The body has a `request_id`: the name under which an engine keeps a response.
-    names_itself: bool,
+    pub(crate) names_itself: bool,
     /// Position of the value of `cache_salt`.
     salt: Option<Range<usize>>,
     /// Value of `cache_control`, if the whole prompt has one.
-    cache_control: Option<&'a [u8]>,
-    /// Value of `prompt_cache_retention`.
-    cache_retention: Option<&'a [u8]>,
+    pub(crate) cache_control: Option<&'a [u8]>,
+    /// Value of `prompt_cache_options`.
+    pub(crate) cache_options: Option<&'a [u8]>,
+    /// The body has `kv_transfer_params`.
+    pub(crate) has_transfer_params: bool,
     /// Value of `prompt_cache_key`: a client's name for requests that begin alike.
     pub cache_key: Option<&'a [u8]>,
     /// Position of `"full"`, if the engine is asked for a full report of its cache.
     full_report: Option<Range<usize>>,
     /// Position after the opening brace, and whether the object has members; `None`: there is no object.
     inside: Option<(usize, bool)>,
-}
-
-/// A member that the prompt is made of.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Part<'a> {
-    value: &'a [u8],
-    /// As [`Scan::text_bytes`], for its value.
-    text_bytes: usize,
 }
 
 impl<'a> Scan<'a> {
@@ -111,12 +99,7 @@ impl<'a> Scan<'a> {
     /// The parts of the body that the prompt is made of. Those that most requests have in common come first, and do not
     /// change as a chat grows.
     pub fn prompt(&self) -> [&'a [u8]; 3] {
-        self.prompt.map(|part| part.value)
-    }
-
-    /// As [`Scan::text_bytes`], for these parts.
-    pub(crate) fn prompt_bytes(&self) -> usize {
-        self.prompt.iter().map(|part| part.text_bytes).sum()
+        self.prompt
     }
 
     /// The body with this name in place of its model's; `None`: it has none to replace, or the same.
@@ -170,20 +153,7 @@ fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-struct Walk<'a> {
-    bytes: &'a [u8],
-    at: usize,
-    /// Bytes that were stepped over and do not count: files are longer than what engines make of them.
-    surplus: usize,
-}
-
-type Step<T> = Result<T, &'static str>;
-
 impl<'a> Walk<'a> {
-    fn new(bytes: &'a [u8], at: usize) -> Self {
-        Self { bytes, at, surplus: 0 }
-    }
-
     fn object(&mut self) -> Step<Scan<'a>> {
         self.space();
         let mut scan = Scan::default();
@@ -194,42 +164,6 @@ impl<'a> Walk<'a> {
         scan.text_bytes = self.bytes.len() - self.surplus;
         self.space();
         if self.at == self.bytes.len() { Ok(scan) } else { Err("the end of the body") }
-    }
-
-    /// Steps through an object. `member` is called with each member's name, and has to step over its value. Returns
-    /// whether the object has members.
-    fn members(&mut self, mut member: impl FnMut(&mut Self, Cow<'a, str>) -> Step<()>) -> Step<bool> {
-        self.byte(b'{', "an opening brace")?;
-        self.items(b'}', "a comma or the closing brace", |walk| {
-            let name = walk.text()?;
-            walk.space();
-            walk.byte(b':', "a colon")?;
-            walk.space();
-            member(walk, name)
-        })
-    }
-
-    /// Steps through the items before the bracket `close`, starting after the opening one. Returns whether there are
-    /// any.
-    fn items(&mut self, close: u8, expected: &'static str, mut item: impl FnMut(&mut Self) -> Step<()>) -> Step<bool> {
-        self.space();
-        if self.peek() == Some(close) {
-            self.at += 1;
-            return Ok(false);
-        }
-        loop {
-            self.space();
-            item(self)?;
-            self.space();
-            match self.peek() {
-                Some(b',') => self.at += 1,
-                Some(byte) if byte == close => {
-                    self.at += 1;
-                    return Ok(true);
-                }
-                _ => return Err(expected),
-            }
-        }
     }
 
     fn member(&mut self, name: &str, scan: &mut Scan<'a>, streams: &mut bool) -> Step<()> {
@@ -260,16 +194,17 @@ impl<'a> Walk<'a> {
             }
             _ => {
                 let start = self.at;
-                let surplus = self.surplus;
                 let value = self.value()?;
-                let part = Part { value, text_bytes: value.len() - (self.surplus - surplus) };
                 match name {
-                    "tools" | "functions" => scan.prompt[0] = part,
-                    "system" | "instructions" => scan.prompt[1] = part,
-                    "messages" | "prompt" | "input" => scan.prompt[2] = part,
+                    // Clients may send `null` for a member that they do not use, beside the one that they do.
+                    "tools" | "functions" | "system" | "instructions" | "messages" | "prompt" | "input"
+                        if value == b"null" => {}
+                    "tools" | "functions" => scan.prompt[0] = value,
+                    "system" | "instructions" => scan.prompt[1] = value,
+                    "messages" | "prompt" | "input" => scan.prompt[2] = value,
                     // These are the prompt of `/generate` and `/inference/v1/generate`. In `/v1/responses`, `text` is an
                     // object, and not the prompt.
-                    "text" | "input_ids" | "token_ids" if matches!(value, [b'"' | b'[', ..]) => scan.prompt[2] = part,
+                    "text" | "input_ids" | "token_ids" if matches!(value, [b'"' | b'[', ..]) => scan.prompt[2] = value,
                     "n" => scan.several |= is_several(value),
                     "priority" => scan.has_priority = !matches!(value, b"0" | b"null"),
                     "vllm_xargs" => scan.full_report = full_report(value, start),
@@ -278,7 +213,8 @@ impl<'a> Walk<'a> {
                         scan.full_report = full_report(value, start);
                     }
                     "cache_control" => scan.cache_control = Some(value),
-                    "prompt_cache_retention" => scan.cache_retention = Some(value),
+                    "prompt_cache_options" => scan.cache_options = Some(value),
+                    "kv_transfer_params" => scan.has_transfer_params = true,
                     "prompt_cache_key" => scan.cache_key = Some(value).filter(|key| key.starts_with(b"\"")),
                     "request_id" => scan.names_itself = true,
                     // With these, SGLang would take data that others sent: they are only for its operator.
@@ -292,88 +228,6 @@ impl<'a> Walk<'a> {
                 Ok(())
             }
         }
-    }
-
-    /// Steps over a value, and returns its bytes.
-    fn value(&mut self) -> Step<&'a [u8]> {
-        let start = self.at;
-        // One bit for each level, which is set for an object, so that nothing is allocated.
-        let mut depth = 0_usize;
-        let mut kinds = [0_u64; DEPTH_MAX / 64];
-        loop {
-            match self.peek() {
-                Some(b'"') => {
-                    let string = self.string()?;
-                    self.surplus += media::surplus(string);
-                }
-                Some(open @ (b'{' | b'[')) => {
-                    if depth == DEPTH_MAX {
-                        return Err("less deeply nested values");
-                    }
-                    let bit = 1 << (depth % 64);
-                    kinds[depth / 64] = if open == b'{' { kinds[depth / 64] | bit } else { kinds[depth / 64] & !bit };
-                    (depth, self.at) = (depth + 1, self.at + 1);
-                    continue;
-                }
-                Some(close @ (b'}' | b']')) => {
-                    depth = depth.checked_sub(1).ok_or("a value")?;
-                    if (kinds[depth / 64] >> (depth % 64) & 1 == 1) != (close == b'}') {
-                        return Err("the bracket that was opened last closed first");
-                    }
-                    self.at += 1;
-                }
-                Some(b',' | b':' | b' ' | b'\n' | b'\r' | b'\t') if depth > 0 => {
-                    self.at += 1;
-                    continue;
-                }
-                Some(byte) if is_bare(byte) => {
-                    let bare = self.bytes[self.at..].iter().take_while(|byte| is_bare(**byte)).count();
-                    self.at += bare;
-                }
-                Some(_) => return Err("a value"),
-                None => return Err("more text"),
-            }
-            if depth == 0 {
-                return Ok(&self.bytes[start..self.at]);
-            }
-        }
-    }
-
-    /// Steps over a string, and returns its text without escapes.
-    fn text(&mut self) -> Step<Cow<'a, str>> {
-        let raw = self.string()?;
-        if !raw.contains(&b'\\') {
-            return std::str::from_utf8(raw).map(Cow::Borrowed).map_err(|_| "UTF-8");
-        }
-        let quoted = &self.bytes[self.at - raw.len() - 2..self.at];
-        serde_json::from_slice(quoted).map(Cow::Owned).map_err(|_| "a string with known escapes")
-    }
-
-    /// Steps over a string, and returns what is between its quotes.
-    fn string(&mut self) -> Step<&'a [u8]> {
-        self.byte(b'"', "a quotation mark")?;
-        let rest = &self.bytes[self.at..];
-        let end = string::end(rest).ok_or("the end of a string")?;
-        self.at += end + 1;
-        Ok(&rest[..end])
-    }
-
-    fn space(&mut self) {
-        while matches!(self.peek(), Some(b' ' | b'\n' | b'\r' | b'\t')) {
-            self.at += 1;
-        }
-    }
-
-    fn byte(&mut self, byte: u8, expected: &'static str) -> Step<()> {
-        if self.peek() != Some(byte) {
-            return Err(expected);
-        }
-        self.at += 1;
-        Ok(())
-    }
-
-    fn peek(&self) -> Option<u8> {
-        self.bytes.get(self.at).copied()
     }
 }
 
@@ -413,11 +267,6 @@ fn full_report(value: &[u8], start: usize) -> Option<Range<usize>> {
     walk.byte(b':', "a colon").ok()?;
     walk.space();
     value[walk.at..].starts_with(FULL).then(|| start + walk.at..start + walk.at + FULL.len())
-}
-
-/// Whether this byte may be part of a number, or of `true`, `false` or `null`.
-fn is_bare(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.')
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::fingerprints::Fingerprints;
 use crate::keeper::{Keeper, StoredPrompt};
 use crate::prefetch_hints::{Hint, Hints};
 use crate::promise::{Promise, PromisedPart};
-use crate::scan::Retention;
+use crate::retention::Retention;
 
 /// What is known of sessions that wait for a tool.
 #[derive(Debug)]

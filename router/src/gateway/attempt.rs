@@ -21,7 +21,7 @@ use weft_engines::models::{Model, Served};
 use weft_engines::upstream::{Bodies, EngineRequest, EngineResponse, NoAnswer};
 use weft_prompts::caller::Caller;
 use weft_prompts::prompt::{Prompt, Surface};
-use weft_prompts::scan::Retention;
+use weft_prompts::retention::Retention;
 use weft_types::EndpointId;
 
 use self::decide::Picked;

@@ -61,7 +61,11 @@ impl Gateway {
         }
         let prompt = self.prompts.read(surface, &model, &body, &scan, &sender.caller).await?;
         let model = fitting(model, &prompt);
-        let retentions = if self.prompts.sessions.is_some() { scan.retentions() } else { Vec::new() };
+        let retentions = if self.prompts.sessions.is_some() {
+            weft_prompts::content::Outline::of(0, &scan).retentions
+        } else {
+            Vec::new()
+        };
         // Requests with the same key begin alike: they should go where the others went.
         let session = session.or(scan.cache_key);
         let salt = prompt.salt.as_deref().unwrap_or(sender.caller.salt());

@@ -9,7 +9,7 @@ impl Scan<'_> {
     /// the texts, such as `cache_control`, do not count, since they move as the chat goes on. A request without
     /// messages is a chat of its own.
     pub fn chat(&self, body: &[u8]) -> u64 {
-        let mut walk = Walk::new(self.prompt[2].value, 1);
+        let mut walk = Walk::new(self.prompt[2], 1);
         let mut chat = 0;
         // This stops at the user's first message, or at anything that is no message.
         let _ = walk.items(b']', "a message", |walk| {

@@ -6,10 +6,10 @@
 use memchr::{memchr, memchr3, memmem};
 
 /// Maximum number of bytes that a file counts for, however large it is: 4,096 tokens.
-pub(super) const BYTES_MAX: usize = 16 << 10;
+pub(crate) const BYTES_MAX: usize = 16 << 10;
 
 /// How many bytes of a string do not count; 0: it is a text, or short.
-pub(super) fn surplus(string: &[u8]) -> usize {
+pub(crate) fn surplus(string: &[u8]) -> usize {
     let surplus = string.len().saturating_sub(BYTES_MAX);
     if surplus > 0 && is_file(string) { surplus } else { 0 }
 }
@@ -26,20 +26,18 @@ fn is_file(string: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Scan;
     use super::*;
+    use crate::scan::Scan;
 
-    /// Bytes that the prompt counts for, and the whole body.
-    fn counted(prompt: &str) -> (usize, usize) {
+    /// Bytes that the prompt counts for.
+    fn counted(prompt: &str) -> usize {
         let body = format!(r#"{{"prompt":{prompt}}}"#);
-        let scan = Scan::parse(body.as_bytes()).unwrap();
-        (scan.prompt_bytes(), scan.text_bytes)
+        Scan::parse(body.as_bytes()).unwrap().text_bytes - r#"{"prompt":}"#.len()
     }
 
     #[test]
     fn a_file_counts_for_a_limited_size() {
         let photo = "/9j+A012".repeat(1 << 17);
-        let around = r#"{"prompt":}"#.len();
         for string in [
             photo.clone(),
             photo.replace('/', r"\/"),
@@ -48,19 +46,19 @@ mod tests {
         ] {
             // With its quotes.
             let one = BYTES_MAX + 2;
-            assert_eq!(counted(&format!(r#""{string}""#)), (one, one + around), "{}", &string[..40]);
+            assert_eq!(counted(&format!(r#""{string}""#)), one, "{}", &string[..40]);
             let beside = format!(r#"[{{"text":"and text","two":["{string}","{string}"]}}]"#);
-            assert_eq!(counted(&beside).0, beside.len() - 2 * (string.len() - BYTES_MAX));
+            assert_eq!(counted(&beside), beside.len() - 2 * (string.len() - BYTES_MAX));
         }
         let small = format!(r#""{}""#, &photo[..BYTES_MAX]);
-        assert_eq!(counted(&small).0, small.len());
+        assert_eq!(counted(&small), small.len());
     }
 
     #[test]
     fn a_text_counts_in_full() {
         for text in ["some words ", "one,two,", "x=a.b;", "東京都", r"\u6771\u4eac", "data:image/png;base64,AAAA "] {
             let prompt = format!(r#""{}""#, text.repeat(10_000));
-            assert_eq!(counted(&prompt).0, prompt.len(), "{text}");
+            assert_eq!(counted(&prompt), prompt.len(), "{text}");
         }
     }
 }
