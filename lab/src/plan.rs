@@ -16,6 +16,7 @@ mod metrics;
 mod model_config;
 mod picture;
 mod report;
+mod sampler;
 mod source;
 
 use std::path::PathBuf;
@@ -27,7 +28,7 @@ use weft_engine_model::{Gpu, KvSize, Model};
 use weft_route_sim::{Engine, NAMES, Setup};
 use weft_types::ByteSize;
 
-use self::fleet::{Fleet, Size};
+use self::fleet::{ENGINES_MAX, Fleet, Size};
 use self::model_config::KvDtype;
 use self::report::{Engines, Report};
 use self::source::{Load, Source, Taken};
@@ -49,9 +50,9 @@ pub(crate) struct PlanArgs {
     /// How long to watch the metrics of engines.
     #[arg(long, default_value = "1m", value_parser = humantime::parse_duration, requires = "engine")]
     watch: Duration,
-    /// Tokens in a block of the trace, if it names blocks.
-    #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..))]
-    trace_block_tokens: u32,
+    /// Share of the conversations to simulate; 1 is all. Default: as many as take a minute or two.
+    #[arg(long, value_name = "SHARE", value_parser = share)]
+    sample: Option<f64>,
     /// Most requests to take, starting with the earliest.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     requests: Option<u64>,
@@ -61,14 +62,21 @@ pub(crate) struct PlanArgs {
     /// When the later turns of a session are sent. Default: after the answer before them, if the trace has think times.
     #[arg(long = "loop", value_enum)]
     arrivals: Option<Loop>,
-    #[command(flatten)]
-    fleet: FleetArgs,
     /// Print one JSON object instead of a table.
     #[arg(long)]
     json: bool,
     /// Draw the results to this file.
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
+    #[command(flatten)]
+    options: weft_trace::Options,
+    #[command(flatten)]
+    fleet: FleetArgs,
+}
+
+fn share(text: &str) -> Result<f64, String> {
+    let share = text.parse().ok().filter(|share| *share > 0.0 && *share <= 1.0);
+    share.ok_or_else(|| "expected a share over 0 and up to 1, such as 0.1".to_owned())
 }
 
 /// Where the requests come from.
@@ -112,7 +120,7 @@ struct FleetArgs {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     gpus: u32,
     /// Number of engines today. Default: the fewest that compute the first tokens without long queues.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=Setup::REPLICAS_MAX as u64))]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=ENGINES_MAX as u64))]
     engines: Option<u64>,
     /// Plan for the engines of `weft up`, with its defaults for --prefill, --device-tokens and --kv-bytes: to compare a plan
     /// with real processes.
@@ -172,22 +180,24 @@ pub(crate) async fn run(args: PlanArgs) -> anyhow::Result<()> {
 
 impl PlanArgs {
     fn simulate(&self, source: &Source, mut fleet: Fleet) -> anyhow::Result<Report> {
-        let requests = self.requests.map_or(usize::MAX, |requests| usize::try_from(requests).unwrap_or(usize::MAX));
-        let block_tokens = self.trace_block_tokens;
-        let arrivals = self.arrivals;
-        let speed = self.speed;
-        let taken = Taken { block_tokens, requests, arrivals, speed };
+        let taken = Taken {
+            options: self.options.clone(),
+            requests: self.requests.map(|requests| usize::try_from(requests).unwrap_or(usize::MAX)),
+            share: self.sample,
+            arrivals: self.arrivals,
+            speed: self.speed,
+        };
         let sizes = self.fleet.sizes()?;
         let load = Load::read(source, &taken, &fleet.setup.engine)?;
-        fleet.add_tails(&load.workload, self.fleet.gpus);
+        fleet.add_tails(&load.sample.workload, self.fleet.gpus);
         if let Some(tokens) = self.fleet.device_tokens.filter(|_| fleet.kv_size.is_some()) {
             fleet.setup.engine.device_tokens = tokens;
         }
         let engines = match self.fleet.engines {
             Some(engines) => usize::try_from(engines)?,
             None if self.fleet.like_up => usize::from(up::ENGINES),
-            None if !self.source.engine.is_empty() => self.source.engine.len().min(Setup::REPLICAS_MAX),
-            None => fleet.fewest_alone(&load.workload)?,
+            None if !self.source.engine.is_empty() => self.source.engine.len().min(ENGINES_MAX),
+            None => fleet.fewest_alone(&load)?,
         };
         Report::new(&load, &fleet.of(engines), &sizes, &self.assumed())
     }
@@ -338,6 +348,46 @@ mod tests {
         for text in ["GPUs needed", "weft, 1GB of disk", "without weft", "4MiB", "&lt;b&gt;.jsonl"] {
             assert!(svg.contains(text), "{text} is not in the picture");
         }
+    }
+
+    #[test]
+    fn a_sample_has_the_hit_rates_of_the_whole_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let trace = folder.path().join("trace.jsonl");
+        let mix = Mix { chat: 0.6, tool: 0.4, agent: 0.0 };
+        let span = Duration::from_secs(600);
+        workload::write(
+            &trace,
+            &generate(&Shape { seed: 1, requests: 6000, span, length_scale: 0.1, block_tokens: 128, mix }),
+        )
+        .unwrap();
+        let options = "--trace-block-tokens 128 --engines 1 --device-tokens 14000 --host-memory 16GiB --disk 0B";
+        let [whole, half] = ["1", "0.5"].map(|share| plan(&trace, &format!("{options} --sample {share}")).unwrap());
+        assert!(whole.sample.is_none() && (2500..3500).contains(&half.sample.as_ref().unwrap().requests), "{half}");
+        assert_eq!((half.requests, half.infinite_cache), (6000, whole.infinite_cache));
+        assert!((half.without_weft.hit_rate - whole.without_weft.hit_rate).abs() < 0.03, "{whole}{half}");
+        assert!((half.rows[0].figures.hit_rate - whole.rows[0].figures.hit_rate).abs() < 0.03, "{whole}{half}");
+        assert!(half.to_string().contains("whole conversations"), "{half}");
+    }
+
+    #[test]
+    fn a_large_fleet_is_planned_and_requests_that_are_left_out_change_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let trace = folder.path().join("trace.jsonl");
+        let row = |at: u64, input_length, hash_ids| workload::Row {
+            timestamp: 1000 * at,
+            input_length,
+            hash_ids,
+            ..Default::default()
+        };
+        let mut rows: Vec<_> = (0..300).map(|at| row(at, 1024, vec![0, 1 + at])).collect();
+        rows.push(row(300, 512_000, vec![9; 1000]));
+        workload::write(&trace, &rows).unwrap();
+        let report = plan(&trace, "--engines 1024 --host-memory 128GiB --disk 0B").unwrap();
+        assert_eq!((report.engines, report.requests, report.infinite_cache), (1024, 300, Some(299.0 / 600.0)));
+        assert!(report.rows[0].gpus_needed < 100, "{report}");
+        let text = report.to_string();
+        assert!(text.contains("300 in 4m 59s, 1.0 a second") && text.contains("1 too large"), "{text}");
     }
 
     #[test]

@@ -21,6 +21,7 @@
 //! # Absent on purpose
 //! - tokens: a trace names blocks, and caches and routers need nothing else.
 
+mod conversations;
 mod disk;
 mod fleets;
 mod index;
@@ -31,6 +32,7 @@ mod random;
 mod replica;
 mod rules;
 mod run;
+mod sample;
 mod setup;
 mod traffic;
 mod variation;
@@ -38,10 +40,12 @@ mod view;
 mod workload;
 mod world;
 
+pub use conversations::{Conversations, mix};
 pub use fleets::fleets;
 pub use random::RandomFleet;
 pub use rules::{NAMES, rule};
 pub use run::{Run, Tokens};
+pub use sample::Sample;
 pub use setup::{Disk, Engine, Host, Part, Setup};
 pub use traffic::Traffic;
 pub use variation::Variation;

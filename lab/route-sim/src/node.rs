@@ -5,6 +5,7 @@ use weft_attach::SlotRef;
 use weft_store::{HitYield, HostTier, Reservation, TierChange};
 use weft_types::{BlockHash, Checksum};
 
+use crate::conversations::mix;
 use crate::disk::Disk;
 use crate::index::BlockPlace;
 
@@ -163,12 +164,8 @@ impl Node {
 
 /// The hash that stands for a block: the first 8 bytes are spread evenly, as those of real ones, and its number follows.
 fn hash(block: u32) -> BlockHash {
-    // The finaliser of SplitMix64, a bijection.
-    let mut name = u64::from(block).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    name = (name ^ (name >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    name = (name ^ (name >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     let mut bytes = [0; BlockHash::LEN];
-    bytes[..8].copy_from_slice(&(name ^ (name >> 31)).to_le_bytes());
+    bytes[..8].copy_from_slice(&mix(block.into()).to_le_bytes());
     bytes[8..12].copy_from_slice(&block.to_le_bytes());
     BlockHash::from_bytes(bytes)
 }

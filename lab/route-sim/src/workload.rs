@@ -1,7 +1,8 @@
 //! Workloads: requests with their blocks, ready for replay.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+
+use hashbrown::{HashMap, HashSet};
 
 use crate::Engine;
 
@@ -52,6 +53,8 @@ pub struct Workload {
     pub block_tokens: u32,
     /// Number of distinct blocks.
     pub blocks: usize,
+    /// Leading requests that only fill the caches: their waits and tokens do not count.
+    pub warm_up: usize,
 }
 
 /// A request that no engine can hold. A real engine refuses it; here it would wait forever, and so would all behind it.
@@ -98,7 +101,7 @@ impl Workload {
                 first: before.is_none(),
             });
         }
-        Self { requests, block_tokens, blocks: numbers.len() }
+        Self { requests, block_tokens, blocks: numbers.len(), warm_up: 0 }
     }
 
     /// The same requests in blocks of `times` as many tokens.
@@ -116,7 +119,21 @@ impl Workload {
             Request { blocks: blocks.into(), ..request.clone() }
         };
         let requests = self.requests.iter().map(&mut request).collect();
-        Self { requests, block_tokens: self.block_tokens * times, blocks: numbers.len() }
+        Self { requests, block_tokens: self.block_tokens * times, blocks: numbers.len(), warm_up: self.warm_up }
+    }
+
+    /// The same requests, if this share of each prompt was the same in all of them.
+    #[must_use]
+    pub fn with_common(&self, share: f64) -> Self {
+        /// Small blocks, so that short prompts have some, too.
+        const BLOCK_TOKENS: u32 = 64;
+        let request = |request: &Request| {
+            let blocks = (0..(share * f64::from(request.input_tokens / BLOCK_TOKENS)).round() as u32).collect();
+            Request { blocks, ..request.clone() }
+        };
+        let requests: Vec<_> = self.requests.iter().map(request).collect();
+        let blocks = requests.iter().map(|request| request.blocks.len()).max().unwrap_or(0);
+        Self { requests, block_tokens: BLOCK_TOKENS, blocks, warm_up: self.warm_up }
     }
 
     /// Checks that an engine can hold each of the requests.
@@ -142,10 +159,12 @@ impl Workload {
         let mut seen: HashSet<u32> = HashSet::new();
         let mut hit = 0;
         let mut all = 0;
-        for request in &self.requests {
-            let leading = self.reusable(request).iter().take_while(|block| seen.contains(block)).count() as u64;
-            hit += leading * u64::from(self.block_tokens);
-            all += u64::from(request.input_tokens);
+        for (number, request) in self.requests.iter().enumerate() {
+            if number >= self.warm_up {
+                let leading = self.reusable(request).iter().take_while(|block| seen.contains(*block)).count() as u64;
+                hit += leading * u64::from(self.block_tokens);
+                all += u64::from(request.input_tokens);
+            }
             seen.extend(request.blocks.iter());
         }
         hit as f64 / f64::max(all as f64, 1.0)

@@ -390,11 +390,13 @@ impl<'a> World<'a> {
         let Routed { arrived_s, router, replica, expected_tokens, expected_s, ref loads, .. } = self.routed[number];
         let request = &self.workload.requests[number];
         let from_peer = loads[1].len().min(sources.loaded);
-        self.run.count(request, self.workload.block_tokens, sources, from_peer);
         self.routed[number].cached_tokens = (sources.device + sources.loaded) as u32 * self.workload.block_tokens;
-        self.run.ttft_s.push(self.now_s - arrived_s);
-        if self.routed[number].after_tool {
-            self.run.after_tool_s.push(self.now_s - arrived_s);
+        if number >= self.workload.warm_up {
+            self.run.count(request, self.workload.block_tokens, sources, from_peer);
+            self.run.ttft_s.push(self.now_s - arrived_s);
+            if self.routed[number].after_tool {
+                self.run.after_tool_s.push(self.now_s - arrived_s);
+            }
         }
         self.run.work_s = self.now_s;
         self.replicas[replica].backlog.remove(self.now_s, expected_tokens, expected_s);
@@ -420,7 +422,9 @@ impl<'a> World<'a> {
     fn answered(&mut self, number: usize, rule: &mut dyn Rule) {
         let Routed { arrived_s, router, replica, cached_tokens, .. } = self.routed[number];
         let request = &self.workload.requests[number];
-        self.run.answer_s.push(self.now_s - arrived_s);
+        if number >= self.workload.warm_up {
+            self.run.answer_s.push(self.now_s - arrived_s);
+        }
         self.replicas[replica].in_flight[router] -= 1;
         self.replicas[replica].streams[router] -= u32::from(self.streamed(number));
         if self.setup.tells_memory {

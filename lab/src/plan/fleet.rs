@@ -1,7 +1,6 @@
 //! The engines of a plan: how they do with and without weft, and how many are needed.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::borrow::Cow;
 use std::thread;
 
 use serde::{Serialize, Serializer};
@@ -10,6 +9,7 @@ use weft_engine_model::KvSize;
 use weft_route_sim::{Disk, Host, Run, Setup, Workload, rule, simulate};
 use weft_types::ByteSize;
 
+use super::source::Load;
 use crate::replay::progress_bar;
 
 /// Time until routers know of a stored block: nodes report changes every 5 ms, and the metadata members agree on them.
@@ -21,12 +21,24 @@ const EQUAL: f64 = 1.02;
 /// Mean time to first token that people put up with, as a multiple of what an idle engine takes to compute a prompt. With
 /// half of it spent in queues, engines are well used, and a peak does not stop them.
 const QUEUE: f64 = 2.0;
+/// Most engines of a plan, as of a cluster.
+pub(super) const ENGINES_MAX: usize = 4096;
+/// Engines that are simulated for a larger fleet, rounded up to two or more whole hosts. With more, a sample would last
+/// too short a time to fill their caches.
+const SIMULATED: usize = 16;
+/// Precision of the search for the fewest engines, as a share of them.
+const PRECISION: f64 = 0.04;
+/// Most simulations at a time: each takes some hundred MB.
+const THREADS_MAX: usize = 4;
+/// Routing rules that do not look at prompts.
+const BLIND: [&str; 3] = ["round-robin", "least-requests", "least-tokens"];
 /// Seed of all runs, so that the same plan has the same result.
 const SEED: u64 = 1;
 
 /// Engines with their hosts.
 #[derive(Clone, Debug)]
 pub(super) struct Fleet {
+    /// It may have more replicas than can be simulated.
     pub(super) setup: Setup,
     /// Routing rule without weft.
     pub(super) routing: String,
@@ -64,12 +76,12 @@ fn bytes<S: Serializer>(size: &ByteSize, to: S) -> Result<S::Ok, S::Error> {
 }
 
 /// A change that is compared with the engines as they are.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum Case {
     /// weft, with nodes of this size.
     Size(Size),
     /// Requests of which this share of each prompt is the same.
-    Common { share: f64, workload: Workload },
+    Common(f64),
 }
 
 /// What a run showed.
@@ -122,99 +134,140 @@ impl Fleet {
         *tokens = longest.max(beside_tails as u64).min(*tokens);
     }
 
+    /// Engines that are simulated for all of them.
+    pub(super) fn simulated(&self, load: &Load) -> usize {
+        let Setup { replicas, node_replicas, .. } = self.setup;
+        if load.share == 1.0 && replicas <= Setup::REPLICAS_MAX {
+            return replicas;
+        }
+        let hosts = SIMULATED.div_ceil(node_replicas).max(2);
+        hosts.saturating_mul(node_replicas).min(Setup::REPLICAS_MAX).min(replicas)
+    }
+
+    /// Length of the simulation, as a multiple of the log's: so that each engine has the load that it has in the fleet.
+    pub(super) fn times(&self, load: &Load) -> f64 {
+        load.share * self.setup.replicas as f64 / self.simulated(load) as f64
+    }
+
+    /// Runs the engines with a change, or as they are.
+    fn run(&self, case: Option<Case>, load: &Load) -> anyhow::Result<Run> {
+        let mut setup = Setup { replicas: self.simulated(load), ..self.setup };
+        let parts = self.setup.replicas as f64 / setup.replicas as f64;
+        let mut name = self.routing.as_str();
+        if let Some(Case::Size(size)) = case {
+            // Each engine has as much as in the fleet, whose last host may have fewer engines.
+            let hosts = self.setup.nodes() as f64 / (parts * setup.nodes() as f64);
+            let tokens =
+                |size: ByteSize| (hosts * size.bytes() as f64 / (setup.engine.kv_bytes + self.tail_bytes)) as u64;
+            let disk = Disk { tokens: tokens(size.disk), bytes_per_s: self.disk_bytes_per_s };
+            let host = Host { tokens: tokens(size.host_memory), bytes_per_s: HOST_BYTES_PER_S };
+            setup = Setup { host: Some(host), disk: (size.disk.bytes() > 0).then_some(disk), ..setup };
+            name = "weft";
+        } else {
+            setup.peer_bytes_per_s = 0.0;
+        }
+        let mut workload = Cow::Borrowed(&load.sample.workload);
+        if load.share < 1.0 || parts > 1.0 {
+            workload = Cow::Owned(load.sample.over(self.times(load), if BLIND.contains(&name) { parts } else { 1.0 }));
+        }
+        if let Some(Case::Common(share)) = case {
+            workload = Cow::Owned(workload.with_common(share));
+        }
+        let mut rule = rule(name, &setup, &workload).expect("the parser knows all rules");
+        Ok(simulate(&setup, &workload, &mut *rule, SEED)?)
+    }
+
     /// Runs the engines on their own.
-    pub(super) fn alone(&self, workload: &Workload) -> anyhow::Result<Figures> {
-        Ok(Figures::of(&self.run_alone(workload)?))
-    }
-
-    fn run_alone(&self, workload: &Workload) -> anyhow::Result<Run> {
-        run(&self.routing, &Setup { peer_bytes_per_s: 0.0, ..self.setup }, workload)
-    }
-
-    /// Runs them with weft.
-    fn with(&self, size: Size, workload: &Workload) -> anyhow::Result<Run> {
-        let tokens = |size: ByteSize| (size.bytes() as f64 / (self.setup.engine.kv_bytes + self.tail_bytes)) as u64;
-        let disk = Disk { tokens: tokens(size.disk), bytes_per_s: self.disk_bytes_per_s };
-        let setup = Setup {
-            host: Some(Host { tokens: tokens(size.host_memory), bytes_per_s: HOST_BYTES_PER_S }),
-            disk: (size.disk.bytes() > 0).then_some(disk),
-            ..self.setup
-        };
-        run("weft", &setup, workload)
+    pub(super) fn alone(&self, load: &Load) -> anyhow::Result<Figures> {
+        Ok(Figures::of(&self.run(None, load)?))
     }
 
     /// The fewest engines without long queues: on average, people wait no longer than [`QUEUE`] says.
-    pub(super) fn fewest_alone(&self, workload: &Workload) -> anyhow::Result<usize> {
+    pub(super) fn fewest_alone(&self, load: &Load) -> anyhow::Result<usize> {
         let engine = &self.setup.engine;
+        let requests = &load.sample.workload.requests;
         let idle_s = |tokens: u32| engine.speeds.step_s + engine.compute_s(0, u64::from(tokens));
-        let all_s: f64 = workload.requests.iter().map(|request| idle_s(request.input_tokens)).sum();
-        let goal_s = QUEUE * all_s / workload.requests.len() as f64;
-        let is_enough = |engines: usize| Ok(self.of(engines).alone(workload)?.ttft_mean_s <= goal_s);
+        let all_s: f64 = requests.iter().map(|request| idle_s(request.input_tokens)).sum();
+        let goal_s = QUEUE * all_s / requests.len() as f64;
+        let is_enough = |engines: usize| Ok(self.of(engines).alone(load)?.ttft_mean_s <= goal_s);
         // Fewer have no time for what even an infinite cache leaves to compute.
-        let work_s = all_s * (1.0 - workload.bound());
-        let least = (work_s / span_s(workload).max(1.0)).min(Setup::REPLICAS_MAX as f64 - 1.0) as usize;
+        let work_s = all_s / load.share * (1.0 - load.bound);
+        let least = (work_s / load.sample.span_s()).min(ENGINES_MAX as f64 - 1.0) as usize;
         let mut few = least;
         let mut enough = least + 1;
         while !is_enough(enough)? {
-            if enough == Setup::REPLICAS_MAX {
+            if enough == ENGINES_MAX {
                 let wrong = format!(
-                    "more than {enough} engines are needed for these requests: plan a part of them, with --speed 0.5 for \
-                     every second one, or set --engines"
+                    "more than {enough} engines are needed for these requests: check --time-unit, plan for half the load \
+                     with --speed 0.5, or set --engines"
                 );
                 return Err(Fault::Usage(wrong).into());
             }
             few = enough;
-            enough = (2 * enough).min(Setup::REPLICAS_MAX);
+            enough = (2 * enough).min(ENGINES_MAX);
         }
         fewest(few + 1, enough, is_enough)
     }
 
-    /// For each case: what these engines reach, and how many would be enough to be as fast as `alone`.
+    /// For each case: what these engines reach, and how many would be enough to be as fast as `alone`. In each series,
+    /// which has a thread, a case has more cached than the one before it.
     pub(super) fn compare(
         &self,
-        workload: &Workload,
+        load: &Load,
         alone: &Figures,
-        cases: &[Case],
+        series: &[Vec<Case>],
     ) -> anyhow::Result<Vec<(Figures, usize)>> {
-        let bar = progress_bar(cases.len() as u64, "simulating");
-        let next = AtomicUsize::new(0);
-        let done = Mutex::new(vec![None; cases.len()]);
-        let work = || -> anyhow::Result<()> {
-            loop {
-                let number = next.fetch_add(1, Ordering::Relaxed);
-                let Some(case) = cases.get(number) else { return Ok(()) };
-                let result = self.judge(workload, alone, case)?;
-                done.lock().expect("no thread panics while it has it")[number] = Some(result);
+        let bar = progress_bar(series.iter().map(Vec::len).sum::<usize>() as u64, "simulating");
+        bar.tick();
+        let work = |cases: &Vec<Case>| {
+            let mut results: Vec<(Figures, usize)> = Vec::new();
+            for case in cases {
+                results.push(self.judge(load, alone, *case, results.last().map(|(_, needed)| *needed))?);
                 bar.inc(1);
             }
+            anyhow::Ok(results)
         };
-        thread::scope(|scope| {
-            let threads = thread::available_parallelism().map_or(1, usize::from).min(cases.len());
-            let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
-            threads.into_iter().try_for_each(|thread| thread.join().expect("a simulation does not panic"))
-        })?;
-        bar.finish_and_clear();
-        Ok(done.into_inner().expect("no thread panicked").into_iter().flatten().collect())
-    }
-
-    fn run(&self, case: &Case, workload: &Workload) -> anyhow::Result<Run> {
-        match case {
-            Case::Size(size) => self.with(*size, workload),
-            Case::Common { workload, .. } => self.run_alone(workload),
+        let mut results = Vec::new();
+        for series in series.chunks(thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX)) {
+            let done: anyhow::Result<Vec<_>> = thread::scope(|scope| {
+                let threads: Vec<_> = series.iter().map(|cases| scope.spawn(|| work(cases))).collect();
+                threads.into_iter().map(|thread| thread.join().expect("a simulation does not panic")).collect()
+            });
+            results.extend(done?.into_iter().flatten());
         }
+        bar.finish_and_clear();
+        Ok(results)
     }
 
-    fn judge(&self, workload: &Workload, alone: &Figures, case: &Case) -> anyhow::Result<(Figures, usize)> {
-        let run = self.run(case, workload)?;
+    /// `enough`: engines that are enough with less cached.
+    fn judge(
+        &self,
+        load: &Load,
+        alone: &Figures,
+        case: Case,
+        enough: Option<usize>,
+    ) -> anyhow::Result<(Figures, usize)> {
+        let run = self.run(Some(case), load)?;
         let figures = Figures::of(&run);
         let engines = self.setup.replicas;
         if !figures.is_as_fast_as(alone) {
             return Ok((figures, engines));
         }
         // Fewer cannot have time for the prompts that are left to compute.
-        let least = (run.load() * engines as f64).ceil() as usize;
-        let is_enough = |engines: usize| Ok(Figures::of(&self.of(engines).run(case, workload)?).is_as_fast_as(alone));
-        Ok((figures, fewest(least.clamp(1, engines), engines, is_enough)?))
+        let mut high = enough.unwrap_or(engines);
+        let mut low = ((run.load() * engines as f64).ceil() as usize).clamp(1, high);
+        let is_enough = |engines: usize| Ok(Figures::of(&self.of(engines).run(Some(case), load)?).is_as_fast_as(alone));
+        // The answer is mostly near the last one.
+        let mut step = (PRECISION * high as f64).ceil() as usize;
+        while enough.is_some() && low + step <= high {
+            if is_enough(high - step)? {
+                high -= step;
+                step *= 3;
+            } else {
+                low = high - step + 1;
+            }
+        }
+        Ok((figures, fewest(low, high, is_enough)?))
     }
 }
 
@@ -225,10 +278,10 @@ pub(super) fn span_s(workload: &Workload) -> f64 {
     last - firsts.fold(last, f64::min)
 }
 
-/// The lowest number from `low` on that is enough, if more are never worse. `high` is known to be enough.
+/// The lowest number from `low` on that is enough, to within [`PRECISION`], if more are never worse. `high` is known to be enough.
 fn fewest(mut low: usize, mut high: usize, is_enough: impl Fn(usize) -> anyhow::Result<bool>) -> anyhow::Result<usize> {
-    while low < high {
-        let middle = usize::midpoint(low, high);
+    while (low as f64) < (1.0 - PRECISION) * high as f64 {
+        let middle = (low * high).isqrt();
         if is_enough(middle)? {
             high = middle;
         } else {
@@ -236,9 +289,4 @@ fn fewest(mut low: usize, mut high: usize, is_enough: impl Fn(usize) -> anyhow::
         }
     }
     Ok(high)
-}
-
-fn run(name: &str, setup: &Setup, workload: &Workload) -> anyhow::Result<Run> {
-    let mut rule = rule(name, setup, workload).expect("the parser knows all rules");
-    Ok(simulate(setup, workload, &mut *rule, SEED)?)
 }

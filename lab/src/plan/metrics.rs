@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use weft_command::fault::Fault;
 
 use crate::http;
-use crate::workload::{Prefixes, Row, Trace};
+use crate::workload::Row;
 
 /// Requests that are made from the counters.
 const REQUESTS: usize = 3000;
@@ -146,7 +146,7 @@ impl Observed {
     }
 
     /// Requests as many and as long, which arrive at random.
-    pub(super) fn trace(&self) -> Trace {
+    pub(super) fn trace(&self) -> Vec<Row> {
         let mut dice = ChaCha8Rng::seed_from_u64(SEED);
         let answered = self.counters.of(ANSWERED);
         let inputs = self.counters.lengths(PROMPTS, self.counters.of(PROMPT) / answered, &mut dice);
@@ -167,7 +167,7 @@ impl Observed {
                 calls_tool: false,
             });
         }
-        Trace { rows, block_tokens: 64, prefixes: Prefixes::Unknown }
+        rows
     }
 }
 
@@ -202,7 +202,7 @@ mod tests {
     fn a_trace_has_the_rate_and_the_lengths_of_the_engine() {
         let observed = Observed { seconds: 100.0, counters: metrics(30).since(&metrics(20)) };
         assert_eq!(observed.hit_rate(), 0.25);
-        let rows = observed.trace().rows;
+        let rows = observed.trace();
         let mean = |of: fn(&Row) -> u32| rows.iter().map(|row| f64::from(of(row))).sum::<f64>() / rows.len() as f64;
         let input = mean(|row| row.input_length);
         let output = mean(|row| row.output_length);

@@ -15,7 +15,7 @@ use weft_tokens::ModelFiles;
 use weft_types::BlockSize;
 
 use crate::workload::generate::{self, Shape};
-use crate::workload::{self, Bound, BoundCounter, Expander, Row, Trace};
+use crate::workload::{self, Bound, BoundCounter, Expander, Row};
 
 /// Where rows come from.
 #[derive(Clone, Debug)]
@@ -109,7 +109,7 @@ impl Workload {
         ensure!(requests > 0, "--requests 0: expected at least 1");
         let (mut rows, block_tokens) = match source {
             Source::File { path, block_tokens } => {
-                let Trace { rows, block_tokens, .. } = workload::read(&path, block_tokens)?;
+                let (rows, block_tokens) = workload::read(&path, block_tokens)?;
                 ensure!(
                     !rows.is_empty(),
                     "trace {}: no request in it: expected one JSON object a line",

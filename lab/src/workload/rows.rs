@@ -32,19 +32,9 @@ impl Rows {
         Ok(Self { name, rows, arrivals, closed, block_tokens })
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.rows.len()
-    }
-
-    /// Blocks of all prompts together.
-    pub(crate) fn blocks(&self) -> u64 {
-        self.rows.iter().map(|row| row.hash_ids.len() as u64).sum()
-    }
-
-    /// Keeps only the first requests.
-    pub(crate) fn truncate(&mut self, requests: usize) {
-        self.rows.truncate(requests);
-        self.arrivals.truncate(requests);
+    /// When each row arrives in the trace, counted from the first.
+    pub(crate) fn arrivals(&self) -> &[Duration] {
+        &self.arrivals
     }
 
     /// Converts the rows to a workload that is `speed` times as fast. Requests over `tokens_max` tokens, or

@@ -75,6 +75,7 @@ const LADDER: &[(&str, &[&str])] = &[
         "weft-route-sim",
         &["weft-engine-model", "weft-engines", "weft-policy", "weft-prompts", "weft-attach", "weft-store"],
     ),
+    ("weft-trace", &["weft-prompts"]),
     ("weft-command", &["weft-metadata-client", "weft-transport", "weft-service"]),
     (
         "weft-cluster",
@@ -99,6 +100,7 @@ const LADDER: &[(&str, &[&str])] = &[
             "weft-engine-sim",
             "weft-policy",
             "weft-route-sim",
+            "weft-trace",
             "weft-engines",
             "weft-node",
             "weft-node-client",

@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use weft_route_sim::Workload;
 
 use crate::workload::generate::{Mix, Shape, generate};
-use crate::workload::{Row, Rows, TOKENS_MAX, Trace, read};
+use crate::workload::{Row, Rows, TOKENS_MAX, read};
 
 /// Tokens per block of generated workloads.
 pub(super) const BLOCK_TOKENS: u32 = 512;
@@ -63,7 +63,7 @@ impl Three {
         }
         let load = |names, closed, requests, mix| match folder.and_then(|folder| find(folder, names)) {
             Some(path) => {
-                let Trace { rows, block_tokens, .. } = read(&path, block_tokens)?;
+                let (rows, block_tokens) = read(&path, block_tokens)?;
                 Rows::new(name(&path), rows, closed, block_tokens)
             }
             None => {
@@ -112,10 +112,7 @@ pub(in crate::bench) fn name(trace: &Path) -> String {
 pub(in crate::bench) fn load(trace: &Path, block_tokens: u32, speed: f64, tokens_max: u64) -> anyhow::Result<Workload> {
     let (rows, block_tokens) = match trace == Path::new("builtin") {
         true => (generate(&Shape { block_tokens, ..shape(12_000, Mix::default()) }), block_tokens),
-        false => {
-            let Trace { rows, block_tokens, .. } = read(trace, block_tokens)?;
-            (rows, block_tokens)
-        }
+        false => read(trace, block_tokens)?,
     };
     let closed = rows.iter().any(|row| row.think_ms > 0);
     let all = rows.len();

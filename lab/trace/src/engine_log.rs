@@ -4,11 +4,9 @@
 //! (APIServer pid=7) DEBUG 12-24 00:13:02 [request_logger.py:52] Request cmpl-1 details: prompt: 'Hi', prompt_token_ids: [13347], …
 //! ```
 
-use std::io::BufRead;
-
 use serde_json::{Value, json};
 
-use super::records::{Record, RecordError, next_line};
+use crate::json::Record;
 
 /// Milliseconds in a day.
 const DAY_MS: u64 = 86_400_000;
@@ -17,44 +15,18 @@ const DAY_MS: u64 = 86_400_000;
 const DAYS_BEFORE: [u64; 12] = [0, 31, 60, 91, 121, 152, 182, 213, 244, 274, 305, 335];
 
 /// Whether a line is one of vLLM's log.
-pub(super) fn is_line(line: &str) -> bool {
+pub(crate) fn is_line(line: &str) -> bool {
     time_ms(line).is_some()
 }
 
-/// Passes on each request of the log, from its `number`th line on.
-pub(super) fn read(
-    text: &mut dyn BufRead,
-    mut number: usize,
-    mut each: impl FnMut(usize, Result<Record, String>) -> Result<(), RecordError>,
-) -> Result<(), RecordError> {
-    let mut line = Vec::new();
-    let mut lines = 0;
-    let mut requests = 0;
-    while next_line(text, &mut line)? {
-        lines += 1;
-        if let Some(fields) = request(&String::from_utf8_lossy(&line)) {
-            requests += 1;
-            each(number, Ok(fields))?;
-        }
-        number += 1;
-    }
-    if requests == 0 {
-        let reason = format!(
-            "none of {lines} further lines of this log of vLLM has a prompt: expected one of `vllm serve \
-             --enable-log-requests` with VLLM_LOGGING_LEVEL=DEBUG"
-        );
-        return Err(RecordError::Invalid { line: number, reason });
-    }
-    Ok(())
-}
-
-fn request(line: &str) -> Option<Record> {
+/// The request in a line, if it has one.
+pub(crate) fn request(line: &str) -> Option<Record> {
     let (begin, rest) = line.split_once(" details: prompt: ")?;
     // The prompt itself may have these words, too.
     let (_, ids) = rest.rsplit_once("prompt_token_ids: ")?;
     let (ids, _) = ids.split_once(']')?;
     let ids: Vec<u32> = serde_json::from_str(&format!("{ids}]")).ok()?;
-    match json!({ "timestamp": time_ms(begin)?, "prompt_token_ids": ids }) {
+    match json!({ "timestamp_ms": time_ms(begin)?, "prompt_token_ids": ids }) {
         Value::Object(fields) => Some(fields),
         _ => None,
     }
@@ -69,9 +41,9 @@ fn time_ms(line: &str) -> Option<u64> {
     let date = words.next()?;
     let (month, day) = date.split_once('-')?;
     let mut seconds = 0;
-    for part in time.split(':') {
-        seconds = seconds * 60 + part.parse::<u64>().ok()?;
+    for part in time.splitn(3, ':') {
+        seconds = seconds * 60 + u64::from(part.parse::<u8>().ok()?);
     }
-    let days = DAYS_BEFORE.get(month.parse::<usize>().ok()?.checked_sub(1)?)? + day.parse::<u64>().ok()?;
+    let days = DAYS_BEFORE.get(month.parse::<usize>().ok()?.checked_sub(1)?)? + u64::from(day.parse::<u8>().ok()?);
     Some(days * DAY_MS + seconds * 1000)
 }
