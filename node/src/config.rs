@@ -64,8 +64,8 @@ pub struct Config {
     /// never.
     #[serde(default = "default_scrub_per_second")]
     pub scrub_per_second: ByteSize,
-    /// Disk tier: blocks that leave host memory are kept on local flash. Default none: such blocks are lost, and so is
-    /// everything in host memory when the node is killed.
+    /// Disk tier: blocks that leave host memory are kept on local flash. Default none: such blocks are lost. Host
+    /// memory outlasts a restart of the node only while an engine is attached to it.
     #[serde(default)]
     pub disk: Option<DiskConfig>,
     /// Object tier: blocks are kept in object storage that all nodes share, and outlive every node. Default none.

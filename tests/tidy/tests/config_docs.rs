@@ -103,7 +103,7 @@ fn structs(source: &str) -> BTreeMap<String, Vec<Field>> {
             doc.clear();
         } else if let Some(text) = line.strip_prefix("///") {
             doc.push_str(text);
-        } else if line == "#[serde(skip)]" {
+        } else if line == "#[serde(skip)]" || line.starts_with("#[serde(skip,") {
             is_skipped = true;
         } else if line == "}" {
             structs.extend(current.take());
