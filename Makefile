@@ -80,7 +80,7 @@ help: ## list all targets
 up: setup ## build weft, start a cluster on loopback, and replay a workload without and with weft
 	@echo "Building weft. The first time, this takes about 5 minutes on two idle cores, and 'make test' uses the same build ..."
 	@$(WEFT_FOR_TESTS)
-	@echo "Starting a cluster, and replaying a workload on it twice, which takes a minute and a half ..."
+	@echo "Starting a cluster, and replaying a workload on it three times, which takes a minute and a half ..."
 	@$(BUILT)/debug/weft up $(if $(TRACE),--trace $(TRACE)) $(ARGS)
 
 test: setup fault-tools ## run unit, simulation and multi-process tests, those of the packages and of the Helm chart that need no running cluster, `make versions` and `make models`

@@ -2,8 +2,8 @@
 //! realistic workload.
 //!
 //! ```text
-//!   plan ──► start metadata, nodes, engines, router ──► replay without weft ──► replay with weft ──► table, picture
-//!                                                                                    └──► serve until Ctrl-C
+//!   plan ──► start the cluster ──► replay with round-robin, the router alone, all of weft ──► table, picture
+//!                                                                                 └──► serve until Ctrl-C
 //! ```
 //!
 //! Every child is stopped before [`run`] returns, even after an error. If this process is killed, the kernel signals
@@ -14,6 +14,7 @@ mod claim;
 mod plan;
 mod show;
 mod supervisor;
+mod traffic;
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -27,8 +28,8 @@ use weft_service::shutdown;
 use weft_store::disk::FolderLock;
 use weft_types::ByteSize;
 
-use self::plan::Plan;
 pub(crate) use self::plan::{ENGINES, NODES, Sizing, write_model};
+use self::plan::{Plan, Stack};
 use self::supervisor::{Restart, Supervisor};
 use crate::replay;
 
@@ -53,7 +54,7 @@ pub(crate) struct UpArgs {
     pub(crate) trace_block_tokens: u32,
     /// Number of requests to replay, starting with the earliest. Requests too large for an engine's device tier are
     /// skipped.
-    #[arg(long, default_value_t = 800, value_parser = at_least_one::<usize>)]
+    #[arg(long, default_value_t = 300, value_parser = at_least_one::<usize>)]
     pub(crate) requests: usize,
     /// Speed-up of the arrival times: at 2, requests arrive twice as fast as recorded.
     #[arg(long, default_value_t = 1.0, value_parser = replay::speed)]
@@ -214,7 +215,7 @@ async fn start(plan: &Plan, fleet: &mut Supervisor) -> anyhow::Result<()> {
     fleet.start(&plan.metadata()?).await?;
     fleet.start(&plan.nodes()?).await?;
     fleet.start(&plan.engines(true)?).await?;
-    fleet.start(&[plan.router(true)?]).await
+    fleet.start(&[plan.router(Stack::Whole)?]).await
 }
 
 /// Starts a cluster in `state`, a folder of its own, passes the URL of its router to `work`, and stops the cluster when

@@ -66,6 +66,17 @@ pub(crate) struct Sizing {
     pub(crate) prefill_engines: u8,
 }
 
+/// How much of weft a replay has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stack {
+    /// Engines with their own caches, behind a load balancer.
+    RoundRobin,
+    /// The same engines behind weft's router.
+    RouterAlone,
+    /// Router, nodes and metadata members.
+    Whole,
+}
+
 /// Folders, addresses and process descriptions.
 #[derive(Debug)]
 pub(crate) struct Plan {
@@ -259,8 +270,9 @@ impl Plan {
         }
     }
 
-    /// The router: it follows the index, or routes round-robin if `weft` is false.
-    pub(crate) fn router(&self, weft: bool) -> anyhow::Result<Process> {
+    /// The router. Only that of the whole stack follows the index.
+    pub(crate) fn router(&self, stack: Stack) -> anyhow::Result<Process> {
+        let weft = stack == Stack::Whole;
         let (name, host) = if weft { ("router-1", 31) } else { ("plain-router", 32) };
         let models = json!([{ "name": "sim-8b", "folder": self.model() }]);
         let mut config = json!({
@@ -277,7 +289,9 @@ impl Plan {
             config["identity"] = self.identity(Role::Router, name)?;
             config["admin_keys"] = json!({ "up": self.admin_key.hash().reveal() });
         } else {
-            config["policy"] = json!("round-robin");
+            if stack == Stack::RoundRobin {
+                config["policy"] = json!("round-robin");
+            }
             config["endpoints"] = (1..=ENGINES)
                 .map(|number| self.engine(false, number))
                 .map(|(name, addr)| json!({ "id": name, "url": format!("http://{addr}"), "models": ["sim-8b"] }))

@@ -1,27 +1,19 @@
-//! Output of `weft up`: its steps, the two replays side by side, the plot, and the URLs of the cluster.
+//! Output of `weft up`: its steps, the three replays side by side, the plot, and the URLs of the cluster.
 
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use weft_tokens::ModelFiles;
 use weft_types::BlockSize;
 
-use super::UpArgs;
-use super::plan::{MEMBERS, Plan};
+use super::plan::{MEMBERS, Plan, Stack};
 use super::supervisor::Supervisor;
+use super::{UpArgs, traffic};
 use crate::plot;
 use crate::replay::{self, Api, Preparation, ReplayConfig, Report, Source, Workload, on_bar, progress_bar};
-use crate::workload::generate::Shape;
 
-/// Time over which the built-in workload arrives, at speed 1.
-const SPAN: Duration = Duration::from_secs(40);
-/// Lengths in the built-in workload, relative to the real traces. At this scale, the longest prompt takes two thirds of
-/// the default device tier. A prompt that takes nearly all of it would have to wait for other requests to finish, and
-/// its time to first token would measure the length of their answers.
-const LENGTH_SCALE: f64 = 0.125;
 /// Fixed, so that words and arrivals are the same in every run.
 const SEED: u64 = 1;
 
@@ -35,7 +27,7 @@ pub(super) fn print_line(what: &str) {
     let _ = writeln!(std::io::stderr(), "{what}");
 }
 
-/// Replays the workload without and with weft, prints the comparison and draws the picture.
+/// Replays the workload with more and more of weft, prints the comparison and draws the picture.
 pub(super) async fn replay(
     args: &UpArgs,
     plan: &Plan,
@@ -51,30 +43,28 @@ pub(super) async fn replay(
         bound.share() * 100.0,
     ));
 
-    let engines = plan.engines(false)?;
-    let router = plan.router(false)?;
-    fleet.start(&engines).await?;
-    fleet.start(std::slice::from_ref(&router)).await?;
-    let without = run(
-        "without weft: the same engines on their own, with round-robin routing",
-        args,
-        plan.router_url(false),
-        workload,
-    )
-    .await?;
-    fleet.stop(&[router]).await;
-    fleet.stop(&engines).await;
-    let with = run("with weft", args, plan.router_url(true), workload).await?;
-
-    println!("\n{}", replay::table(&[("without weft", &without), ("with weft", &with)]));
+    let mut reports = Vec::new();
+    for (stack, name, what) in [
+        (Stack::RoundRobin, "round-robin", "without weft: engines with their own caches, and round-robin routing"),
+        (Stack::RouterAlone, "weft's router alone", "the same engines behind weft's router"),
+        (Stack::Whole, "all of weft", "with weft: the router, and a cache that the engines share"),
+    ] {
+        step(what);
+        reports.push((name, run(stack, args, plan, fleet, workload).await?));
+    }
+    let columns: Vec<_> = reports.iter().map(|(name, report)| (*name, report)).collect();
+    println!("\n{}", replay::table(&columns));
+    if args.trace.is_none() {
+        println!("halfway through each replay, one of the engines is replaced by one with an empty cache");
+    }
     println!(
         "engines are simulated: prefill {} tokens/s, {} device tokens each; KV bytes are real, {} a token",
         args.prefill, args.device_tokens, args.kv_bytes
     );
     let picture = args.state.join("ttft.svg");
-    plot::ttft(&[("without weft", &without), ("with weft", &with)], Some(args.prefill), &picture)?;
+    plot::ttft(&columns, Some(args.prefill), &picture)?;
     println!("picture: {}\n", picture.display());
-    let failed = with.failed() + without.failed();
+    let failed: u64 = reports.iter().map(|(_, report)| report.failed()).sum();
     if failed > 0 {
         let what = format!(
             "{failed} requests failed: see the table for the reasons, and the logs in {}",
@@ -92,15 +82,7 @@ pub(super) async fn prepare(args: &UpArgs, plan: &Plan) -> anyhow::Result<Arc<Wo
     let files = Arc::new(ModelFiles::load(&plan.model())?);
     let source = match &args.trace {
         Some(path) => Source::File { path: path.clone(), block_tokens: args.trace_block_tokens },
-        None => Source::Generated(Shape {
-            seed: SEED,
-            requests: args.requests,
-            span: SPAN,
-            length_scale: LENGTH_SCALE,
-            // Blocks of the real traces have 512 tokens; `LENGTH_SCALE` applies to them too.
-            block_tokens: 64,
-            mix: Default::default(),
-        }),
+        None => Source::Rows { rows: traffic::rows(args.requests), block_tokens: traffic::BLOCK_TOKENS },
     };
     // An engine holds only whole blocks.
     let device_tokens = args.device_tokens - args.device_tokens % u64::from(BlockSize::DEFAULT.get());
@@ -127,12 +109,37 @@ pub(super) async fn prepare(args: &UpArgs, plan: &Plan) -> anyhow::Result<Arc<Wo
     Ok(Arc::new(workload))
 }
 
-async fn run(what: &str, args: &UpArgs, url: String, workload: &Arc<Workload>) -> anyhow::Result<Report> {
-    step(what);
+/// Replays the workload once. Processes that are not part of the whole cluster run only meanwhile.
+async fn run(
+    stack: Stack,
+    args: &UpArgs,
+    plan: &Plan,
+    fleet: &mut Supervisor,
+    workload: &Arc<Workload>,
+) -> anyhow::Result<Report> {
+    let is_whole = stack == Stack::Whole;
+    let engines = plan.engines(is_whole)?;
+    let router = if is_whole { None } else { Some(plan.router(stack)?) };
+    if !is_whole {
+        fleet.start(&engines).await?;
+        fleet.start(router.as_slice()).await?;
+    }
     let bar = progress_bar(workload.len() as u64, "    replaying");
-    let config = ReplayConfig { speed: args.speed, ..ReplayConfig::new(url) };
-    let report = replay::replay(&config, workload, on_bar(&bar)).await?;
+    let config = ReplayConfig { speed: args.speed, ..ReplayConfig::new(plan.router_url(is_whole)) };
+    // A user's trace is replayed undisturbed, so that `weft plan --like-up` can be compared with it.
+    let replace = async {
+        if args.trace.is_none() {
+            tokio::time::sleep(workload.span().div_f64(2.0 * args.speed)).await;
+            fleet.replace(engines.last().expect("there are four")).await?;
+        }
+        Ok(())
+    };
+    let (report, ()) = tokio::try_join!(replay::replay(&config, workload, on_bar(&bar)), replace)?;
     bar.finish_and_clear();
+    if !is_whole {
+        fleet.stop(router.as_slice()).await;
+        fleet.stop(&engines).await;
+    }
     Ok(report)
 }
 

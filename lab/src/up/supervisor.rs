@@ -136,6 +136,17 @@ impl Supervisor {
         self.end(|running| processes.iter().any(|process| process.name == running.name)).await;
     }
 
+    /// Stops a process and starts it anew. It keeps its place in the order in which processes are stopped.
+    pub(crate) async fn replace(&mut self, process: &Process) -> anyhow::Result<()> {
+        let place = self.running.iter().position(|running| running.name == process.name);
+        self.stop(std::slice::from_ref(process)).await;
+        self.start(std::slice::from_ref(process)).await?;
+        if let Some(place) = place {
+            self.running[place..].rotate_right(1);
+        }
+        Ok(())
+    }
+
     /// Stops all processes, one role at a time, in reverse order of their start: the router before the engines,
     /// metadata last. Processes of one role are stopped together, so that none is left looking for the others.
     pub(crate) async fn stop_all(&mut self) {
