@@ -79,7 +79,7 @@ pub(super) struct Sampled {
     share: f64,
     engines: usize,
     span_s: f64,
-    /// Hit rate of an infinite cache. It is lower than the log's by what the sample lacks.
+    /// Hit rate of an infinite cache. It differs from the log's by chance, and by reuse that the sample is too short for.
     infinite_cache: Option<f64>,
 }
 
@@ -111,8 +111,15 @@ impl Report {
         } else {
             vec![SHARES.map(Case::Common).into()]
         };
-        let without_weft = fleet.alone(load)?;
-        let results = fleet.compare(load, &without_weft, &series)?;
+        let mut without_weft = fleet.alone(load)?;
+        let mut results = fleet.compare(load, &without_weft, &series)?;
+        if has_prefixes && load.share < 1.0 {
+            // By chance, a sample has more or less to reuse than the log, of which that is known.
+            let factor = load.bound / load.sample.workload.bound().max(f64::EPSILON);
+            for figures in results.iter_mut().map(|(figures, _)| figures).chain([&mut without_weft]) {
+                figures.hit_rate = (factor * figures.hit_rate).min(load.bound);
+            }
+        }
         let count = |engines: usize| u32::try_from(engines).unwrap_or(u32::MAX) * of.gpus;
         let engines = fleet.setup.replicas;
         let gpus = count(fleet.setup.replicas);

@@ -10,8 +10,8 @@ use crate::workload::TOKENS_MAX;
 
 /// Work that a simulation has with a request, in units of that with one of its blocks.
 const REQUEST_WORK: u64 = 40;
-/// Work of a sample, which takes a second or two. A plan has some dozen simulations. Two hours of Mooncake's trace fit.
-const WORK_MAX: u64 = 1_600_000;
+/// Work of a sample, which takes a second or two. A plan has some dozen simulations. An hour of Mooncake's trace fits.
+const WORK_MAX: u64 = 1_000_000;
 /// Share of the conversations that stays whenever there are too many.
 const KEPT: f64 = 0.9;
 

@@ -41,6 +41,9 @@ impl Prompt {
     /// `None` if the log has a placeholder instead, or nothing.
     pub(crate) fn of(tools: Option<&Value>, system: Option<&Value>, prompt: &Value) -> Option<Self> {
         let mut content = Content::default();
+        // The input of a function, as Langfuse logs it: its beginning may be that of other prompts.
+        let as_text = (prompt.is_object() && prompt.get("role").is_none()).then(|| Value::from(prompt.to_string()));
+        let prompt = as_text.as_ref().unwrap_or(prompt);
         let is_tokenised = prompt.get(0).is_some_and(Value::is_u64);
         let name = if prompt.get(0).is_some_and(Value::is_object) { "messages" } else { "prompt" };
         let mut body = format!("{{\"{name}\":{prompt}");

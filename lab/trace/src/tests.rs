@@ -279,3 +279,18 @@ fn a_log_of_vllm_has_prompts_if_it_is_detailed() {
     assert_eq!(lengths, [(130, 2), (70, 1)]);
     assert_eq!((rows[1].timestamp - rows[0].timestamp, common_blocks(&rows[0], &rows[1])), (7000, 1));
 }
+
+#[test]
+fn no_damaged_file_panics() {
+    let table = "Time (s);prompt_tokens;hash_ids;date\n0,5;1.000,0;\"[0, 1]\";é\n";
+    let log =
+        r#"{"time":"16/11/2023 18:15:46+01:00","prompt_tokens":9,"body":{"messages":[{"role":"user","content":"é"}]}}"#;
+    for text in [TEXT, table, log] {
+        for at in 0..text.len() {
+            for other in ["", "\"", "é", ":", "-", "\n", "99999999999"] {
+                let damaged = [&text.as_bytes()[..at], other.as_bytes(), &text.as_bytes()[at + 1..]].concat();
+                assert!(with("", damaged).iter().flat_map(|trace| &trace.rows).all(|row| row.input_length > 0));
+            }
+        }
+    }
+}

@@ -6,6 +6,8 @@ const CHAT: &str = r#"{"model":"sim-8b","messages":[{"role":"system","content":"
 const COMPLETION: &str = r#"{"model":"sim-8b","prompt":[1,2,3,4],"max_tokens":8,"cache_salt":null}"#;
 const MESSAGES: &str = r#"{"model":"sim-8b","max_tokens":8,"system":[{"type":"text","text":"Be brief."}],"messages":[{"role":"user","content":"Say \"hi\""},{"role":"assistant","content":[{"type":"thinking","thinking":"Hm.","signature":"s"},{"type":"tool_use","id":"t1","name":"say","input":{"word":"hi"}}]},{"role":"user","content":[{"type":"tool_result","tool_use_id":"t1","content":"said"}]}],"tools":[{"name":"say","description":"Says it.","input_schema":{"type":"object","properties":{"word":{"type":"string"}}}}]}"#;
 const RESPONSES: &str = r#"{"model":"sim-8b","instructions":"Be brief.","input":[{"role":"user","content":[{"type":"input_text","text":"Say \"hi\""}]},{"type":"function_call","call_id":"c1","name":"say","arguments":"{\"word\":\"hi\"}"},{"type":"function_call_output","call_id":"c1","output":"said"}],"tools":[{"type":"function","name":"say","parameters":{"type":"object","properties":{"word":{"type":"string"}}}}]}"#;
+const TABLE: &str = "Time (s);prompt_tokens;hash_ids\n0,5;1.000,0;\"[0, 1]\"\n";
+const LOG: &str = "{\"startTime\":\"16/11/2023 18:15:46+01:00\",\"prompt_tokens\":9,\"request\":{\"system\":\"a\",\"messages\":[{\"role\":\"user\",\"content\":\"b\"}]}}\n";
 const ROUTER: &str = r#"
 name = "router-1"
 http = "127.0.0.1:8080"
@@ -56,6 +58,8 @@ pub(crate) fn seeds() -> Vec<Seed> {
         prompt("completion", 0, COMPLETION),
         prompt("messages", 2, MESSAGES),
         prompt("responses", 3, RESPONSES),
+        text("trace", "table", TABLE),
+        text("trace", "log", LOG),
         text("config", "router", ROUTER.trim_start()),
         text("config", "node", NODE.trim_start()),
         text("config", "metadata", METADATA.trim_start()),

@@ -1,0 +1,13 @@
+//! A user's trace or log: it is refused, or all its rows have a prompt and a time.
+#![no_main]
+
+use std::io::Cursor;
+use std::path::Path;
+
+use libfuzzer_sys::fuzz_target;
+use weft_trace::{Entry, Options, stream};
+
+fuzz_target!(|bytes: &[u8]| {
+    let mut check = |entry: Entry| assert!(entry.row.input_length > 0 && entry.block_tokens > 0 && entry.time >= 0.0);
+    let _ = stream(Path::new("trace"), Box::new(Cursor::new(bytes.to_vec())), &Options::default(), &mut check);
+});
