@@ -53,8 +53,8 @@ metadata:
   members: 3
   # Without effect: an upgrade that reduces `members` removes the members itself.
   fewerMembers: false
-  # Maximum number of distinct blocks in the directory. Each takes about 32 bytes of memory at every member.
-  blocksMax: "16000000"
+  # Maximum number of distinct blocks that the directory lists; nodes that hold more list a sample. Each takes up to 64 bytes of memory at every member and router: see docs/sizing.md.
+  blocksMax: "32000000"
   persistence:
     # If disabled, members use an emptyDir, which is only suitable for tests: a member that loses its disk has to be removed and added by command.
     enabled: true

@@ -28,6 +28,7 @@ mod placement;
 mod plot;
 mod route;
 mod router;
+mod scale;
 mod scratch;
 mod speeds;
 mod trace;
@@ -89,6 +90,9 @@ enum Command {
     /// Lose some of a node's reports: time and bytes until the directory is correct again, compared with reporting
     /// everything anew.
     Divergence(CommonArgs),
+    /// Fill the directory from many full GPU hosts: memory of members and routers, a router's start, failover, and the
+    /// share of reusable tokens that is found.
+    Scale(scale::ScaleArgs),
     /// Simulate routing rules in virtual time: the router's own policy, those of other routers, and an upper bound.
     Route(Box<route::RouteArgs>),
     /// Time to first token after a tool has come back, if nodes know which agents wait for one, and if they do not.
@@ -185,6 +189,7 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
         Command::Failover(common) => scratch::with(None, FAILOVER.report(&common)).await,
         Command::WarmStart(common) => scratch::with(None, WARM_START.report(&common)).await,
         Command::Divergence(common) => scratch::with(None, DIVERGENCE.report(&common)).await,
+        Command::Scale(args) => scratch::with(None, scale::run(args)).await,
         Command::Route(args) => route::run(*args).await,
         Command::Agents(common) => scratch::with(None, AGENTS.report(&common)).await,
         Command::Fleet(args) => fleet::run(args).await,

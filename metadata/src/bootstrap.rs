@@ -14,7 +14,6 @@
 //! the candidate may come back, or may have lost its directory. The members then log what an operator has to do.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +23,7 @@ use parking_lot::Mutex;
 use tracing::{error, info};
 use weft_transport::Fabric;
 
+use crate::configured_members::ConfiguredMembers;
 use crate::group_binding::GroupBinding;
 use crate::join::Join;
 use crate::raft::hello::{Hello, HelloReply, HelloRequest, LocalState, local_state};
@@ -55,7 +55,7 @@ pub(crate) struct Bootstrap {
     pub(crate) me: u64,
     pub(crate) binding: GroupBinding,
     /// All configured members, including this one.
-    pub(crate) members: BTreeMap<u64, SocketAddr>,
+    pub(crate) members: ConfiguredMembers,
     pub(crate) fabric: Fabric,
     pub(crate) raft: Raft<Types>,
     pub(crate) waiting: WaitingForGroup,
@@ -188,7 +188,7 @@ impl Bootstrap {
 
     async fn act(&self, finding: &Finding) -> Result<(), String> {
         match finding {
-            Finding::New(disks) if self.members.keys().next() == Some(&self.me) => return self.form(disks).await,
+            Finding::New(disks) if self.members.all().keys().next() == Some(&self.me) => return self.form(disks).await,
             Finding::Unknown => match &self.join {
                 Some(join) => self.add_itself(join).await,
                 None => self.report(finding),
@@ -240,15 +240,18 @@ impl Bootstrap {
 
     /// Address of this member, for the commands in log messages.
     fn own_addr(&self) -> String {
-        self.members.get(&self.me).map_or_else(|| "<address>".to_owned(), SocketAddr::to_string)
+        self.members.addr(self.me).map_or_else(|| "<address>".to_owned(), |addr| addr.to_string())
     }
 
     async fn ask(&self) -> BTreeMap<u64, Option<HelloReply>> {
-        let others = self.members.iter().filter(|(id, _)| **id != self.me);
+        let others = self.members.all().into_iter().filter(|(id, _)| *id != self.me);
         let mut asking = tokio::task::JoinSet::new();
         for (id, addr) in others {
-            let (id, target, fabric) = (*id, target(*id, *addr), self.fabric.clone());
-            asking.spawn(async move { (id, fabric.call::<Hello>(&target, &HelloRequest, ANSWER_WITHIN).await.ok()) });
+            let fabric = self.fabric.clone();
+            // A member without an address counts as silent.
+            let answer =
+                async move { fabric.call::<Hello>(&target(id, addr?), &HelloRequest, ANSWER_WITHIN).await.ok() };
+            asking.spawn(async move { (id, answer.await) });
         }
         // `join_all` panics if a task does. Skipping its member instead would hide that the member did not answer.
         asking.join_all().await.into_iter().collect()
@@ -256,10 +259,12 @@ impl Bootstrap {
 
     async fn form(&self, disks: &BTreeMap<u64, DiskId>) -> Result<(), String> {
         let mut nodes = BTreeMap::new();
-        for (id, addr) in &self.members {
-            let disk = if *id == self.me { Some(self.binding.disk()) } else { disks.get(id).copied() };
+        for (id, addr) in self.members.all() {
+            // All others have answered, so only this member's own name can be unknown. That is logged already.
+            let Some(addr) = addr else { return Ok(()) };
+            let disk = if id == self.me { Some(self.binding.disk()) } else { disks.get(&id).copied() };
             if let Some(disk) = disk {
-                nodes.insert(*id, MemberNode { addr: *addr, disk });
+                nodes.insert(id, MemberNode { addr, disk });
             }
         }
         self.binding.create_group().await?;

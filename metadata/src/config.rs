@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
+use weft_index::PrefixIndex;
 use weft_metadata_state::Limits;
 use weft_service::address::{self, Address};
 use weft_service::config::{IdentityFiles, duration};
@@ -18,8 +19,8 @@ pub struct Config {
     /// Number of this member, from 1. It must match the name in the member's certificate. No default.
     pub member: MemberId,
     /// Fabric addresses of all members, by member number. Use the same list in the configuration of every member. Host
-    /// names are resolved once, at start. At the first start, the member with the lowest number forms the group. No
-    /// default.
+    /// names are resolved at start; one that is unknown then is looked up until it is found. At the first start, the
+    /// member with the lowest number forms the group. No default.
     #[serde(deserialize_with = "members")]
     pub members: BTreeMap<MemberId, Address>,
     /// Whether the group follows `members`: a member that starts and that the group lacks adds itself, and the leader
@@ -59,9 +60,9 @@ pub struct Config {
     /// serve without its node. Default `24h`; a change of leader restarts the count.
     #[serde(default = "endpoint_grace_default", with = "duration")]
     pub endpoint_grace: Duration,
-    /// Maximum number of distinct blocks in the directory. When it is full, new blocks are refused, and routers do not
-    /// learn of them. Default 16,000,000: about 0.4 GiB of memory. The leader's value applies, so set the same value
-    /// for every member.
+    /// Maximum number of distinct blocks that the directory lists. If nodes hold more, they list a sample, beginning
+    /// with their disks: see `docs/sizing.md`. Default 32,000,000, for which a member takes up to 2 GiB of memory; at
+    /// most 134,217,600. The leader's value applies, so set the same value for every member.
     #[serde(default = "blocks_max_default")]
     pub blocks_max: u64,
 }
@@ -149,6 +150,12 @@ pub enum ConfigError {
         /// Configured `election_max`.
         max: Duration,
     },
+    /// The directory is larger than an index can be.
+    #[error(
+        "blocks_max is {0}: expected at most {most}. Nodes that hold more blocks list a sample of them, see \
+         docs/sizing.md", most = PrefixIndex::BLOCKS_MAX
+    )]
+    TooManyBlocks(u64),
     /// A setting is below its minimum.
     #[error("{setting} is {found}: expected at least {least}")]
     TooSmall {
@@ -207,6 +214,9 @@ impl Config {
         if heartbeat < Duration::from_millis(1) || 2 * heartbeat >= min || min >= max {
             return Err(ConfigError::Timing { heartbeat, min, max });
         }
+        if self.blocks_max > PrefixIndex::BLOCKS_MAX as u64 {
+            return Err(ConfigError::TooManyBlocks(self.blocks_max));
+        }
         let too_small = |setting, found, least| Err(ConfigError::TooSmall { setting, found, least });
         match self {
             Self { snapshot, .. } if snapshot.entries == 0 => too_small("snapshot.entries", "0".to_owned(), "1"),
@@ -217,9 +227,9 @@ impl Config {
         }
     }
 
-    /// All members, each with the address that is reachable from `fabric`.
+    /// All members whose names are resolved, each with the address that is reachable from `fabric`.
     pub(crate) fn addrs(&self) -> impl Iterator<Item = (MemberId, SocketAddr)> {
-        self.members.iter().map(|(id, addr)| (*id, addr.reached_from(self.fabric)))
+        self.members.iter().filter_map(|(id, addr)| Some((*id, addr.reached_from(self.fabric)?)))
     }
 
     pub(crate) fn limits(&self) -> Limits {
@@ -270,8 +280,9 @@ const fn endpoint_grace_default() -> Duration {
     Duration::from_secs(24 * 60 * 60)
 }
 
-fn blocks_max_default() -> u64 {
-    Limits::default().blocks
+/// As many as a router's index has room for by default.
+const fn blocks_max_default() -> u64 {
+    32_000_000
 }
 
 /// Parses member numbers, since keys of a TOML table are strings.
@@ -287,6 +298,15 @@ fn members<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<Member
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_above_the_ceiling_is_refused_with_the_highest_value() {
+        let identity = IdentityFiles { cert: "/".into(), key: "/".into(), ca: "/".into() };
+        let config = Config::new(MemberId::new(1), [(MemberId::new(1), fabric_default())].into(), "/".into(), identity);
+        Config { blocks_max: 134_217_600, ..config.clone() }.check().unwrap();
+        let said = Config { blocks_max: 134_217_601, ..config }.check().unwrap_err().to_string();
+        assert!(said.starts_with("blocks_max is 134217601: expected at most 134217600"), "{said}");
+    }
 
     #[test]
     fn a_loopback_address_is_refused_if_members_are_on_other_hosts() {

@@ -1,8 +1,6 @@
 //! With `follow_members`, a member adds itself to a group that lacks it, as `weft metadata add` does for an operator: so a
 //! larger StatefulSet is all that a larger group needs.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -10,6 +8,7 @@ use weft_metadata_proto::v1::{ChangeMembersRequest, MembersChange, NewMember, Re
 use weft_transport::{CallError, Fabric};
 use weft_types::MemberId;
 
+use crate::configured_members::ConfiguredMembers;
 use crate::raft::network::target;
 
 /// Timeout of a step. The leader completes it even if this member gives up.
@@ -17,26 +16,30 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Requests of a member that adds itself.
 pub(crate) struct Join {
-    request: ChangeMembersRequest,
-    others: BTreeMap<u64, SocketAddr>,
+    me: u64,
+    members: ConfiguredMembers,
     fabric: Fabric,
 }
 
 impl Join {
     /// Takes all configured members, including `me`.
-    pub(crate) fn new(me: u64, mut members: BTreeMap<u64, SocketAddr>, fabric: Fabric) -> Self {
-        let add = members.remove(&me).map(|addr| NewMember { id: MemberId::new(me), addr, voter: true });
-        let request = ChangeMembersRequest { add, remove: None, force: false };
-        Self { request, others: members, fabric }
+    pub(crate) fn new(me: u64, members: ConfiguredMembers, fabric: Fabric) -> Self {
+        Self { me, members, fabric }
     }
 
     /// Asks the leader for the next step. Returns what this member waits for; `None` once it has a vote.
     pub(crate) async fn step(&self) -> Option<String> {
+        let mut others = self.members.all();
+        let Some(addr) = others.remove(&self.me).flatten() else {
+            return Some("joining the group: this member's name has no address yet".to_owned());
+        };
+        let add = Some(NewMember { id: MemberId::new(self.me), addr, voter: true });
+        let request = ChangeMembersRequest { add, remove: None, force: false };
         let mut asking = JoinSet::new();
-        for (id, addr) in &self.others {
+        for (id, addr) in others {
+            let Some(addr) = addr else { continue };
             let fabric = self.fabric.clone();
-            let target = target(*id, *addr);
-            let request = self.request;
+            let target = target(id, addr);
             asking.spawn(async move { fabric.call::<method::ChangeMembers>(&target, &request, ANSWER_WITHIN).await });
         }
         let mut waits_for = "joining the group: no leader answers yet".to_owned();

@@ -30,6 +30,7 @@
 
 mod bootstrap;
 mod config;
+mod configured_members;
 mod error;
 mod group;
 mod group_binding;

@@ -153,7 +153,12 @@ impl Machine {
 
     /// Finds the leading blocks by holder, with the view that belongs to them. Never blocks.
     pub(crate) fn lookup(&self, prefix: &[IndexKey]) -> (Vec<Match>, Arc<ReadView>) {
-        read_view::lookup(|| self.read_view(), prefix)
+        self.read_index(|index| index.estimate(prefix))
+    }
+
+    /// Reads the index, with the view that belongs to the result. Never blocks.
+    pub(crate) fn read_index<T>(&self, find: impl Fn(&weft_index::IndexReader) -> T) -> (T, Arc<ReadView>) {
+        read_view::read(|| self.read_view(), find)
     }
 
     /// Index of the last entry that the newest snapshot covers.

@@ -1,6 +1,5 @@
 //! [`Metadata`]: the lifecycle of a member, from bind to drain.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +20,7 @@ use weft_types::{MemberId, Role};
 
 use crate::bootstrap::{Bootstrap, WaitingForGroup};
 use crate::config::{Config, ConfigError};
+use crate::configured_members::ConfiguredMembers;
 use crate::error::StoreError;
 use crate::group::Group;
 use crate::join::Join;
@@ -235,7 +235,7 @@ impl Running {
     ) -> Result<Self, BindError> {
         let Store { volume, binding, log, machine } = store;
         let me = config.member.get();
-        let members: BTreeMap<u64, SocketAddr> = config.addrs().map(|(id, addr)| (id.get(), addr)).collect();
+        let members = ConfiguredMembers::new(config);
         let network = Network::new(me, binding.clone(), fabric.clone(), members.clone());
         log.forget_leadership(me);
         let raft = Raft::new(me, raft_config(config)?, network, log.clone(), machine.clone()).await;
@@ -247,6 +247,7 @@ impl Running {
         let closing = CancellationToken::new();
         let stop = closing.clone().drop_guard();
         let closer = tokio::spawn(close(group.clone(), fabric.clone(), tasks.clone(), closing.clone()));
+        tasks.spawn(closing.clone().run_until_cancelled_owned(members.clone().look_up_unknown()));
         let joining = MembershipChanges::new(group.clone(), fabric.clone(), binding.clone());
         let following =
             joining.clone().follow_configured(members.clone(), config.follow_members.then_some(config.gone_after));
@@ -390,6 +391,7 @@ fn start_service(
         members,
         follow_members: config.follow_members,
         reports: ReportBatcher::start(group.clone(), metrics.clone(), tasks, closing.clone()),
+        allowances: Default::default(),
         watches: Arc::new(Watches::new(group.clone(), metrics.clone(), tasks.clone(), closing.clone())),
         proposals: Semaphore::new(PROPOSALS_MAX),
         metrics: metrics.clone(),

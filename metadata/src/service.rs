@@ -6,6 +6,8 @@
 //! | `PutEndpoint`, `RemoveEndpoint` | node | only endpoints attached to it |
 //! | `Report` | node | only holders of its tiers and of endpoints attached to it |
 //! | `Digests` | node | as for `Report` |
+//! | `Allowance` | node | only for itself |
+//! | `Locate` | node | any member answers |
 //! | `Lookup`, `Roster` | node, router, admin | any member answers, from its applied state |
 //! | `LastCopies` | node | only for itself; any member answers |
 //! | `Watch` | router; node for accounts only | any member; salts and key hashes go to routers only |
@@ -18,7 +20,9 @@
 //! If only the leader can serve a method, other members answer with the leader's address.
 
 pub(crate) mod absent_nodes;
+pub(crate) mod allowances;
 pub(crate) mod backup;
+mod leads;
 pub(crate) mod liveness;
 pub(crate) mod maintenance;
 mod operate;
@@ -30,20 +34,23 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::info;
-use weft_index::{Report, ReportAck};
+use weft_index::{IndexReader, Match, Report, ReportAck};
 use weft_metadata_proto::v1::{
-    ChangeMembersRequest, DigestsRequest, HolderDigests, HolderMatch, JoinRequest, Joined, KeepAliveRequest,
-    LastCopiesRequest, LastCopiesResponse, LeaveRequest, LookupRequest, LookupResponse, MembersChange,
-    PutEndpointRequest, RemoveEndpointRequest, Reply, ReportRequest, RosterRequest, RosterResponse, StatusRequest,
-    StatusResponse, TransferLeaderRequest, method,
+    Allowance, AllowanceRequest, ChangeMembersRequest, DigestsRequest, HolderDigests, HolderMatch, JoinRequest, Joined,
+    KeepAliveRequest, LastCopiesRequest, LastCopiesResponse, LeaveRequest, LocateRequest, LocateResponse,
+    LookupRequest, LookupResponse, MembersChange, PutEndpointRequest, RemoveEndpointRequest, Reply, ReportRequest,
+    RosterRequest, RosterResponse, StatusRequest, StatusResponse, TransferLeaderRequest, method,
 };
 use weft_metadata_state::{Command, Outcome};
 use weft_transport::{Peer, Refusal, RefusalCode, Routes};
 use weft_types::{EndpointId, Generation, HolderGrant, HolderId, HolderKey, LogTime, MemberId, NodeId, Role, Roster};
 
+use self::allowances::Allowances;
+use self::leads::leads;
 use self::liveness::Liveness;
 use self::operate::requester;
 use self::reports::{ReportBatcher, ReportError};
@@ -75,6 +82,7 @@ pub(crate) struct Service {
     pub(crate) log: LogStore,
     pub(crate) liveness: Arc<Liveness>,
     pub(crate) reports: ReportBatcher,
+    pub(crate) allowances: Mutex<Allowances>,
     pub(crate) watches: Arc<Watches>,
     pub(crate) members: MembershipChanges,
     /// Whether members may add themselves.
@@ -107,6 +115,8 @@ impl Service {
         let routes = rpc!(routes, Report, NODES, report);
         let routes = rpc!(routes, Digests, NODES, digests);
         let routes = rpc!(routes, Lookup, READERS, lookup);
+        let routes = rpc!(routes, Allowance, NODES, allowance);
+        let routes = rpc!(routes, Locate, NODES, locate);
         let routes = rpc!(routes, LastCopies, NODES, last_copies);
         let routes = rpc!(routes, Roster, READERS, roster);
         let routes = rpc!(routes, Status, STATUS_READERS, status);
@@ -238,13 +248,32 @@ impl Service {
         check_informed(&self.group)?;
         let _timed = self.metrics.lookup_seconds.start_timer();
         let (found, view) = self.group.machine.lookup(&request.prefix);
-        let mut matches = Vec::new();
-        for found in found {
-            if let Some(grant) = view.roster.holders.get(&found.holder) {
-                matches.push(HolderMatch { grant: grant.clone(), blocks: found.blocks });
-            }
+        Ok(LookupResponse { applied: view.index, matches: with_grants(&found, &view.roster) })
+    }
+
+    #[expect(clippy::unused_async, reason = "handlers have one shape")]
+    async fn locate(&self, peer: &Peer, request: LocateRequest) -> HandlerResult<LocateResponse> {
+        check_informed(&self.group)?;
+        let _timed = self.metrics.lookup_seconds.start_timer();
+        let LocateRequest { before, span } = request;
+        let find = |index: &IndexReader| (index.estimate(&span), index.sightings(&before, &span));
+        let ((found, sightings), view) = self.group.machine.read_index(find);
+        let leads = leads(&view.roster, &peer.name, &found, &sightings, before.len());
+        Ok(LocateResponse { matches: with_grants(&found, &view.roster), leads })
+    }
+
+    #[expect(clippy::unused_async, reason = "handlers have one shape")]
+    async fn allowance(&self, peer: &Peer, request: AllowanceRequest) -> HandlerResult<Reply<Allowance>> {
+        check_self(peer, &request.node)?;
+        if self.group.leadership().is_none() {
+            return Ok(Reply::NotLeader { leader: self.group.leader_addr() });
         }
-        Ok(LookupResponse { applied: view.index, matches })
+        let mut allowances = self.allowances.lock();
+        let now = Instant::now();
+        if allowances.are_outdated(now) {
+            allowances.count(&self.group.machine.state().directory, now);
+        }
+        Ok(Reply::Done(allowances.answer(request)))
     }
 
     #[expect(clippy::unused_async, reason = "handlers have one shape")]
@@ -372,6 +401,12 @@ fn check_informed(group: &Group) -> Result<(), Refusal> {
         return Ok(());
     };
     Err(Refusal::new(RefusalCode::Failed, message))
+}
+
+fn with_grants(matches: &[Match], roster: &Roster) -> Vec<HolderMatch> {
+    let with_grant =
+        |found: &Match| Some(HolderMatch { grant: roster.holders.get(&found.holder)?.clone(), blocks: found.blocks });
+    matches.iter().filter_map(with_grant).collect()
 }
 
 fn check_self(peer: &Peer, node: &NodeId) -> Result<(), Refusal> {

@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
-use weft_metadata_client::{MetadataClient, MetadataError};
-use weft_types::{HolderKey, Incarnation, IndexKey, NodeId, Tier};
+use weft_metadata_client::{Lead, LocateRequest, MetadataClient, MetadataError};
+use weft_transport::{Fabric, Target};
+use weft_types::{BlockHash, HolderGrant, HolderKey, Incarnation, IndexKey, NodeId, Role, Tier};
+
+use crate::holds::{Holds, HoldsRequest, Presence};
 
 /// A peer that holds leading blocks of a prefix in its host tier, on disk, or in both.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,12 +27,23 @@ pub(crate) struct PeerHolder {
     pub(crate) in_memory: usize,
     /// Whether a router named it. Routers do not say which tier has the blocks.
     pub(crate) is_hinted: bool,
+    /// Whether it has said so itself. The directory may list less of it.
+    pub(crate) was_asked: bool,
+}
+
+/// What the directory knows of a span of a prompt.
+#[derive(Debug, Default)]
+pub(crate) struct Located {
+    /// Peers that hold leading blocks.
+    pub(crate) holders: Vec<PeerHolder>,
+    /// Peers that may hold more than they list.
+    pub(crate) leads: Vec<Lead>,
 }
 
 impl PeerHolder {
     /// A peer that holds all of these blocks in its host tier.
     pub(crate) const fn new(node: NodeId, bulk: SocketAddr, blocks: usize) -> Self {
-        Self { node, bulk, blocks, in_memory: blocks, is_hinted: false }
+        Self { node, bulk, blocks, in_memory: blocks, is_hinted: false, was_asked: false }
     }
 
     /// A peer that holds all of these blocks according to a router.
@@ -52,7 +66,23 @@ pub(crate) trait Directory: fmt::Debug + Send + Sync {
         deadline: Duration,
     ) -> BoxFuture<'a, Result<Vec<PeerHolder>, MetadataError>>;
 
-    /// For each of these blocks, whether any peer holds it.
+    /// Like [`Directory::holders`], with the peers that are worth asking.
+    fn locate<'a>(
+        &'a self,
+        request: &'a LocateRequest,
+        deadline: Duration,
+    ) -> BoxFuture<'a, Result<Located, MetadataError>> {
+        Box::pin(
+            async move { Ok(Located { holders: self.holders(&request.span, deadline).await?, leads: Vec::new() }) },
+        )
+    }
+
+    /// Asks a lead which of these blocks it has. `None`: it did not answer.
+    fn ask<'a>(&'a self, _: &'a Lead, _: &'a [BlockHash], _: Duration) -> BoxFuture<'a, Option<Vec<Presence>>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// For each of these blocks, whether any peer lists it.
     fn held<'a>(
         &'a self,
         blocks: &'a [IndexKey],
@@ -68,6 +98,7 @@ pub(crate) trait Directory: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub(crate) struct MetadataDirectory {
     metadata: MetadataClient,
+    control: Fabric,
     me: NodeId,
     addresses: Mutex<Arc<Addresses>>,
 }
@@ -79,12 +110,16 @@ type FoundBlocks = (NodeId, Tier, Incarnation, u32);
 
 impl MetadataDirectory {
     /// Looks blocks up in `metadata` on behalf of the node `me`.
-    pub(crate) fn new(metadata: MetadataClient, me: NodeId) -> Self {
-        Self { metadata, me, addresses: Mutex::default() }
+    pub(crate) fn new(metadata: MetadataClient, control: Fabric, me: NodeId) -> Self {
+        Self { metadata, control, me, addresses: Mutex::default() }
     }
 
-    async fn ask(&self, prefix: &[IndexKey], deadline: Duration) -> Result<Vec<PeerHolder>, MetadataError> {
-        let matches = self.metadata.lookup(prefix, deadline).await?;
+    /// The peers among the holders of a lookup.
+    async fn peers(
+        &self,
+        matches: Vec<(HolderGrant, u32)>,
+        deadline: Duration,
+    ) -> Result<Vec<PeerHolder>, MetadataError> {
         let found: Vec<FoundBlocks> = matches
             .into_iter()
             .filter_map(|(grant, blocks)| match grant.key {
@@ -133,7 +168,36 @@ impl Directory for MetadataDirectory {
         prefix: &'a [IndexKey],
         deadline: Duration,
     ) -> BoxFuture<'a, Result<Vec<PeerHolder>, MetadataError>> {
-        Box::pin(self.ask(prefix, deadline))
+        Box::pin(async move { self.peers(self.metadata.lookup(prefix, deadline).await?, deadline).await })
+    }
+
+    fn locate<'a>(
+        &'a self,
+        request: &'a LocateRequest,
+        deadline: Duration,
+    ) -> BoxFuture<'a, Result<Located, MetadataError>> {
+        Box::pin(async move {
+            let found = self.metadata.locate(request, deadline).await?;
+            let matches = found.matches.into_iter().map(|found| (found.grant, found.blocks)).collect();
+            Ok(Located { holders: self.peers(matches, deadline).await?, leads: found.leads })
+        })
+    }
+
+    fn ask<'a>(
+        &'a self,
+        lead: &'a Lead,
+        blocks: &'a [BlockHash],
+        deadline: Duration,
+    ) -> BoxFuture<'a, Option<Vec<Presence>>> {
+        let ask = move |blocks: &'a [BlockHash]| async move {
+            let target = Target { addr: lead.fabric, role: Role::Node, name: Some(lead.node.name().clone()) };
+            self.control.call::<Holds>(&target, &HoldsRequest { blocks: blocks.to_vec() }, deadline).await
+        };
+        let answers = try_join_all(blocks.chunks(HoldsRequest::BLOCKS_MAX).map(ask));
+        Box::pin(async move {
+            let all: Vec<_> = answers.await.ok()?.into_iter().flat_map(|answer| answer.blocks).collect();
+            (all.len() == blocks.len()).then_some(all)
+        })
     }
 
     fn held<'a>(

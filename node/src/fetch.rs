@@ -21,6 +21,7 @@
 
 mod arbiter;
 mod flights;
+mod leads;
 mod offered;
 mod pace;
 mod peers;
@@ -49,7 +50,7 @@ use self::flights::{Flights, Shared};
 use self::pace::Pace;
 use self::peers::Peers;
 use self::shares::SHARE_BYTES;
-use self::streams::{Landing, SILENCE_MAX};
+use self::streams::{Clues, Landing, SILENCE_MAX};
 use crate::directory::Directory;
 use crate::disk::Disk;
 use crate::inspect::FlightInspected;
@@ -196,7 +197,8 @@ impl Fetcher {
             // The flight that fetches the next block may give it up while peers are asked for others. Waiting for
             // `before` then returns at once, and the loop looks for the block again.
             let before = self.flights.of(&prefix[next]);
-            self.fetch_from_peers(arena, owner, rest, asked_ahead, limits, std::mem::take(&mut hinted));
+            let clues = (&prefix[..next], std::mem::take(&mut hinted));
+            self.fetch_from_peers(arena, owner, rest, asked_ahead, limits, clues);
             let flight = self.flights.of(&prefix[next]).or(before).or_else(|| {
                 self.read_from_objects(arena, owner, rest, asked_ahead, limits);
                 self.flights.of(&prefix[next])
@@ -249,7 +251,8 @@ impl Fetcher {
     }
 
     /// Starts a flight from peers for blocks that are neither here nor in flight, and that this load has not asked
-    /// peers for. It begins with the `hinted` peers; without any, the directory names the holders.
+    /// peers for. It begins with the `hinted` peers; without any, the directory names the holders, also by the blocks
+    /// `before` these.
     fn fetch_from_peers(
         self: &Arc<Self>,
         arena: &Arc<Arena>,
@@ -257,7 +260,7 @@ impl Fetcher {
         rest: &[BlockHash],
         asked: &mut [Asked],
         limits: Limits,
-        hinted: Vec<(NodeId, SocketAddr)>,
+        (before, hinted): (&[BlockHash], Vec<(NodeId, SocketAddr)>),
     ) {
         if self.remote.is_none() {
             return;
@@ -285,12 +288,13 @@ impl Fetcher {
         let fetcher = Arc::clone(self);
         let arena = Arc::clone(arena);
         let span = rest[first..=last].to_vec();
+        let clues = Clues { hinted, trail: leads::trail(&leads::trail(&[], before), &rest[..first]) };
         let wanted = claimed.into_iter().map(|at| at - first).collect();
         self.tasks.spawn(async move {
             let _permit = permit;
             if let Some(remote) = &fetcher.remote {
                 let landing = Landing { arena: &arena, flight: &Arc::new(flight), owner, deadline: limits.deadline };
-                fetcher.run_flight(remote, landing, &span, wanted, limits.computing, hinted).await;
+                fetcher.run_flight(remote, landing, &span, wanted, limits.computing, clues).await;
             }
         });
     }

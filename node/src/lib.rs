@@ -44,6 +44,7 @@ mod folders;
 mod handover;
 mod heirs;
 mod hit;
+mod holds;
 mod identities;
 mod inspect;
 mod inventory;
@@ -75,6 +76,7 @@ pub use events::EventsFault;
 pub use folders::{Folders, FoldersFault};
 pub use handover::{NotTaken, Offer, OfferRequest, OfferResponse};
 pub use heirs::{AskHeir, HeirRecord, HeirRequest};
+pub use holds::{Holds, HoldsRequest, HoldsResponse, Presence};
 pub use identities::{AskIdentities, Difference, EngineIdentity, Identities};
 pub use inspect::{
     DiskInspected, FlightInspected, Inspect, InspectRequest, InspectResponse, ObjectInspected, RegionInspected,

@@ -71,6 +71,10 @@ metrics! {
         report_seconds: Histogram("weft_node_report_duration_seconds", REPORT_SECONDS.to_vec()),
         /// Reports that metadata has not acknowledged yet.
         reports_waiting: IntGauge("weft_node_waiting_reports"),
+        /// The directory lists one in so many blocks of a tier: 1, unless it has no room for all.
+        listing_stride: IntGaugeVec("weft_node_listing_stride"; "tier"),
+        /// Blocks of values that were taken out of the directory to make room for newer ones.
+        unlisted_values: IntCounter("weft_node_unlisted_value_blocks_total"),
         resyncs: Resyncs,
         comparisons: Comparisons,
         /// Least number of blocks that the directory listed wrongly or not at all at the last comparison.

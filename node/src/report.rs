@@ -14,15 +14,20 @@
 //! - a loss (an overflow, or a missing report that is no longer kept) leads to a resync under the same grant: the
 //!   blocks held are compared with those listed, and the partitions that differ are replaced;
 //! - the same comparison runs on a timer, to find losses that went unnoticed;
-//! - a restart, a fence and the first join lead to a new grant, under which all held blocks are reported;
+//! - a restart, a fence and the first join lead to a new grant, under which the holder is listed anew;
+//! - a holder lists all of its blocks, unless the leader says that the directory has room only for a sample;
 //! - engines that ended while the node was down are removed from the roster once the remaining ones have had time to
 //!   attach again.
 
+mod allowance;
 mod comparison;
+mod contents;
 mod device;
 mod held;
 mod holders;
 mod keep_alive;
+mod listing;
+mod newest_values;
 mod outbox;
 mod pace;
 mod reporter;

@@ -340,7 +340,7 @@ impl Exchange {
     fn is_listed(&self, sent: &SentRequest, endpoint: &Endpoint) -> Option<bool> {
         let last_block = sent.to.last_block.filter(|_| endpoint.is_reported())?;
         let is_due = sent.at.elapsed() > sent.ttft? + LISTED_AFTER + self.prompts.index_age()?;
-        is_due.then(|| self.prompts.is_on_device(&endpoint.id, last_block))
+        is_due.then(|| self.prompts.is_on_device(&endpoint.id, last_block))?
     }
 
     /// The index cannot tell who has the prompt: from now on, the history has to.

@@ -96,6 +96,7 @@ impl Router {
         let transport = weft_transport::Metrics::register(&telemetry.registry);
         let fabric = Fabric::bind(config.fabric, Profile::Control, &credentials, transport.clone())?;
         let members = config.metadata.clone();
+        members.log_unknown();
         let mut client = MetadataClient::new(fabric.clone(), members.to_vec()).with_lookup(move || members.look_up());
         if let Some(folder) = &config.state_dir {
             // Its name keeps a router that moves to another cluster from using what the first one had.

@@ -1,6 +1,6 @@
 //! Addresses in the configuration, as `host:port`. Addresses of other processes may be given by name, which is resolved
-//! while the configuration is read. [`Addresses`] can be resolved again later; any other name must have an address that
-//! does not change while the process runs, such as that of a Kubernetes Service.
+//! while the configuration is read. A name of a metadata member may have no address then, since its machine may be gone:
+//! an [`Address`] and [`Addresses`] can be resolved again later.
 
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -67,23 +67,38 @@ pub(crate) fn is_lookup(error: &toml::de::Error) -> bool {
     error.message().starts_with(UNKNOWN)
 }
 
-/// An address that may be given by name. Holds all addresses of the name.
+/// An address that may be given by name. Holds all addresses of the name, which are none if it cannot be resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Address(Vec<SocketAddr>);
+pub struct Address {
+    found: Vec<SocketAddr>,
+    text: String,
+}
 
 impl Address {
     /// The first address that a socket bound to `own` can send to: a socket on `[::]` can send to both address
-    /// families, any other only to its own. If there is none, the first of all addresses.
+    /// families, any other only to its own. If there is none, the first of all addresses, if the name has any.
     #[must_use]
-    pub fn reached_from(&self, own: SocketAddr) -> SocketAddr {
+    pub fn reached_from(&self, own: SocketAddr) -> Option<SocketAddr> {
         let sends = |to: &&SocketAddr| own.ip() == Ipv6Addr::UNSPECIFIED || to.is_ipv4() == own.is_ipv4();
-        self.0.iter().find(sends).copied().unwrap_or(self.0[0])
+        self.found.iter().find(sends).or(self.found.first()).copied()
+    }
+
+    /// Resolves the name again. Blocks on DNS.
+    #[must_use]
+    pub fn look_up(&self) -> Self {
+        Self { found: resolve_all(&self.text).unwrap_or_default(), text: self.text.clone() }
+    }
+
+    /// The address as it was given, `ip:port` or `name:port`.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.text
     }
 }
 
 impl From<SocketAddr> for Address {
     fn from(addr: SocketAddr) -> Self {
-        Self(vec![addr])
+        Self { found: vec![addr], text: addr.to_string() }
     }
 }
 
@@ -91,23 +106,26 @@ impl FromStr for Address {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        resolve_all(text).map(Self)
+        match resolve_all(text) {
+            Err(malformed @ AddressError::Form(_)) => Err(malformed),
+            found => Ok(Self { found: found.unwrap_or_default(), text: text.to_owned() }),
+        }
     }
 }
 
 impl<'de> Deserialize<'de> for Address {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        resolve_all(&text).map(Self).map_err(|error| de::Error::custom(crate::run::chain(&error)))
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
     }
 }
 
 /// Addresses that may be given by name. Dereferences to the addresses that were found when the configuration was read;
-/// the texts are kept, since the addresses of names may change.
+/// the texts are kept, since the addresses of names may change. Reading them fails only if no name can be resolved.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Addresses {
     found: Vec<SocketAddr>,
     texts: Vec<String>,
+    unknown: Vec<String>,
 }
 
 impl Addresses {
@@ -123,6 +141,13 @@ impl Addresses {
     pub fn texts(&self) -> &[String] {
         &self.texts
     }
+
+    /// Logs the names that could not be resolved when the configuration was read.
+    pub fn log_unknown(&self) {
+        for name in &self.unknown {
+            tracing::warn!(name, "cannot look up the name of a metadata member: starting with the others");
+        }
+    }
 }
 
 impl Deref for Addresses {
@@ -136,16 +161,29 @@ impl Deref for Addresses {
 impl From<Vec<SocketAddr>> for Addresses {
     fn from(found: Vec<SocketAddr>) -> Self {
         let texts = found.iter().map(SocketAddr::to_string).collect();
-        Self { found, texts }
+        Self { found, texts, unknown: Vec::new() }
     }
 }
 
 impl<'de> Deserialize<'de> for Addresses {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let texts = Vec::<String>::deserialize(deserializer)?;
-        let found: Result<Vec<_>, AddressError> = texts.iter().map(|text| resolve(text)).collect();
-        let found = found.map_err(|error| de::Error::custom(crate::run::chain(&error)))?;
-        Ok(Self { found, texts })
+        let mut addresses = Self { texts: texts.clone(), ..Self::default() };
+        let mut failure = None;
+        for text in texts {
+            match resolve(&text) {
+                Ok(addr) => addresses.found.push(addr),
+                Err(malformed @ AddressError::Form(_)) => return Err(de::Error::custom(malformed)),
+                Err(error) => {
+                    failure.get_or_insert(error);
+                    addresses.unknown.push(text);
+                }
+            }
+        }
+        match failure.filter(|_| addresses.is_empty()) {
+            Some(error) => Err(de::Error::custom(crate::run::chain(&error))),
+            None => Ok(addresses),
+        }
     }
 }
 
@@ -224,9 +262,20 @@ mod tests {
     }
 
     #[test]
+    fn a_name_that_is_gone_is_left_out_while_another_address_remains() {
+        let read = |list: &str| format!("of = {list}").parse::<toml::Table>().unwrap()["of"].clone().try_into();
+        let addresses: Addresses = read("['weft.invalid:7400', '10.0.0.1:7400']").unwrap();
+        assert_eq!((addresses.len(), addresses.texts().len()), (1, 2));
+        assert!(read("['weft.invalid:7400']").is_err() && read("['weft.invalid', '10.0.0.1:7400']").is_err());
+        assert_eq!("weft.invalid:7400".parse::<Address>().unwrap().reached_from(addresses[0]), None);
+    }
+
+    #[test]
     fn a_name_with_both_address_families_resolves_to_a_reachable_one() {
         let [six, four] = ["[fd62::1]:7400", "10.62.0.1:7400"].map(|addr| addr.parse::<SocketAddr>().unwrap());
-        let from = |found: &[SocketAddr], own: &str| Address(found.to_vec()).reached_from(own.parse().unwrap());
+        let from = |found: &[SocketAddr], own: &str| {
+            Address { found: found.to_vec(), text: String::new() }.reached_from(own.parse().unwrap()).unwrap()
+        };
         assert_eq!(["10.62.0.2:1", "0.0.0.0:1", "[::]:1"].map(|own| from(&[six, four], own)), [four, four, six]);
         assert_eq!(["[fd62::2]:1", "[::]:1"].map(|own| from(&[four, six], own)), [six, four]);
         assert_eq!(from(&[six], "10.62.0.2:1"), six, "the name has no IPv4 address");

@@ -30,6 +30,7 @@ REFUSED = {
     "a disk without a size": (["node.disk.path=/mnt/nvme"], "node.disk.size=2TiB"),
     "a node that ends before it handed over": (["node.settings.drain\\.within=120s"], "the chart sets it itself"),
     "an index that no router has memory for": (["router.indexMemory=6GiB"], "routers would be killed"),
+    "a directory above the ceiling": (["metadata.blocksMax=200000000", "metadata.resources.limits.memory=32Gi"], "expected at most 134217600"),
     "a directory that no member has memory for": (["metadata.blocksMax=200000000"], "members would be killed"),
     "a limit in units of weft": (["router.resources.limits.memory=8GiB"], "router.resources.limits.memory is 8GiB"),
     "a tag in the name of the image": (["image.repository=host:5000/weft:0.1.0"], "image.tag"),

@@ -300,9 +300,9 @@ def test_one_time_pods_run_on_the_hosts_of_members(tmp_path):
 def test_large_numbers_stay_integers(tmp_path):
     # Helm passes YAML's numbers to templates as floats: 1.00066e+09.
     values = tmp_path / "values.yaml"
-    values.write_text(yaml.safe_dump({"metadata": {"blocksMax": 32_000_000}, "node": {"allowUids": [1_000_660_000]}}))
+    values.write_text(yaml.safe_dump({"metadata": {"blocksMax": 48_000_000}, "node": {"allowUids": [1_000_660_000]}}))
     objects = Objects(template("-f", str(values)))
-    assert tomllib.loads(objects["ConfigMap/weft-metadata"]["data"]["weft.toml"])["blocks_max"] == 32_000_000
+    assert tomllib.loads(objects["ConfigMap/weft-metadata"]["data"]["weft.toml"])["blocks_max"] == 48_000_000
     assert tomllib.loads(objects["ConfigMap/weft-node"]["data"]["weft.toml"])["allow_uids"] == [1_000_660_000]
     notes = helm("install", "weft", str(CHART), "--dry-run=client", "-f", str(values)).stdout
     assert "as user 65532, or as 1000660000." in notes

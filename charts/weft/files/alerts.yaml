@@ -85,8 +85,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The directory is full
-          description: "The directory has {{ $value | humanizePercentage }} of its maximum number of blocks. Routers cannot find new blocks."
+          description: "The directory has {{ $value | humanizePercentage }} of its maximum number of blocks. Routers cannot find new blocks. Upgrade all nodes, or raise blocks_max."
           runbook_url: docs/runbooks/WeftDirectoryFull.md
+      - alert: WeftDirectorySparse
+        expr: |-
+          count by (namespace) (weft_node_listing_stride{tier="disk"} > 64 or weft_node_listing_stride{tier="host"} > 16
+            or rate(weft_node_unlisted_value_blocks_total[10m]) > 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The directory has room for too few of the blocks
+          description: Short prompts or old values are not found at other nodes. Raise blocks_max of the metadata members.
+          runbook_url: docs/runbooks/WeftDirectorySparse.md
   - name: weft-node
     rules:
       - alert: WeftAllNodesDown
@@ -375,3 +385,11 @@ groups:
           summary: A router or node daemon gets no updates of the index
           description: Its copy of the index is outdated, so routers send requests to engines that no longer have the blocks.
           runbook_url: docs/runbooks/WeftIndexStale.md
+      - alert: WeftIndexFull
+        expr: rate(weft_follower_evicted_blocks_total[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A router has no room for the whole index
+          description: It forgets where blocks are that it has not matched recently. Raise its index_bytes.
+          runbook_url: docs/runbooks/WeftIndexFull.md

@@ -79,6 +79,9 @@
 {{- fail (printf "metadata.blocksMax is %d, for which a member takes %d MiB, and metadata.resources.limits.memory is %v: members would be killed as the directory fills. Raise the limit to twice as much at least, or have fewer blocks." (int64 $.Values.metadata.blocksMax) (div $blocks 1048576) .) }}
 {{- end }}
 {{- end }}
+{{- if gt (int64 .metadata.blocksMax) 134217600 }}
+{{- fail (printf "metadata.blocksMax is %d: expected at most 134217600. Nodes that hold more blocks list a sample of them, see docs/sizing.md." (int64 .metadata.blocksMax)) }}
+{{- end }}
 {{- with and .router.enabled (dig "limits" "memory" "" (.router.resources | default dict)) }}
 {{- if ge (mul (include "weft.mib" $.Values.router.indexMemory) 1048576) (include "weft.bytes" . | int64) }}
 {{- fail (printf "router.indexMemory is %s and router.resources.limits.memory is %v: routers would be killed as the index fills. Raise the limit above it, by a GiB at least, or take less for the index." $.Values.router.indexMemory .) }}

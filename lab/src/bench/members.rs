@@ -42,7 +42,7 @@ pub(crate) struct Members {
     admin: Vec<SocketAddr>,
 }
 
-/// Metrics of one member: the sum over labels, by name.
+/// Metrics of one process: the sum over labels, by name.
 pub(crate) struct Counters(BTreeMap<String, f64>);
 
 impl Members {
@@ -173,18 +173,12 @@ impl Members {
 
     /// Reads the metrics of a member.
     pub(crate) async fn counters(&self, member: usize) -> anyhow::Result<Counters> {
-        let (status, text) = http::get(&format!("http://{}/metrics", self.admin[member])).await?;
-        anyhow::ensure!(status == 200, "member {}: /metrics answers {status}", member + 1);
-        let mut sums = BTreeMap::new();
-        for line in text.lines().filter(|line| !line.starts_with('#')) {
-            if let Some((series, value)) = line.rsplit_once(' ')
-                && let Ok(value) = value.parse::<f64>()
-            {
-                let name = series.split('{').next().unwrap_or(series);
-                *sums.entry(name.to_owned()).or_insert(0.0) += value;
-            }
-        }
-        Ok(Counters(sums))
+        Counters::of(self.admin[member]).await
+    }
+
+    /// Process id of a member.
+    pub(crate) fn pid(&self, member: usize) -> u32 {
+        self.running[member].pid()
     }
 
     /// Processor time that a member has used, in seconds.
@@ -237,6 +231,22 @@ impl Members {
 }
 
 impl Counters {
+    /// Reads the metrics at an admin port.
+    pub(crate) async fn of(admin: SocketAddr) -> anyhow::Result<Self> {
+        let (status, text) = http::get(&format!("http://{admin}/metrics")).await?;
+        anyhow::ensure!(status == 200, "{admin}: /metrics answers {status}");
+        let mut sums = BTreeMap::new();
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            if let Some((series, value)) = line.rsplit_once(' ')
+                && let Ok(value) = value.parse::<f64>()
+            {
+                let name = series.split('{').next().unwrap_or(series);
+                *sums.entry(name.to_owned()).or_insert(0.0) += value;
+            }
+        }
+        Ok(Self(sums))
+    }
+
     /// Value of a counter; 0 if there is none with this name.
     pub(crate) fn get(&self, name: &str) -> f64 {
         self.0.get(name).copied().unwrap_or(0.0)
@@ -261,13 +271,13 @@ fn free_ports<S>(bind: fn() -> std::io::Result<(S, SocketAddr)>) -> std::io::Res
     Ok(bound.into_iter().map(|(_, addr)| addr).collect())
 }
 
-fn udp() -> std::io::Result<(UdpSocket, SocketAddr)> {
+pub(super) fn udp() -> std::io::Result<(UdpSocket, SocketAddr)> {
     let socket = UdpSocket::bind((LOOPBACK, 0))?;
     let addr = socket.local_addr()?;
     Ok((socket, addr))
 }
 
-fn tcp() -> std::io::Result<(TcpListener, SocketAddr)> {
+pub(super) fn tcp() -> std::io::Result<(TcpListener, SocketAddr)> {
     let socket = TcpListener::bind((LOOPBACK, 0))?;
     let addr = socket.local_addr()?;
     Ok((socket, addr))

@@ -10,11 +10,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use weft_index::{Digests, Report, ReportAck};
 use weft_metadata_proto::v1::{
-    AuditRequest, AuditResponse, BackupPiece, BackupRequest, ChangeMembersRequest, DigestsRequest, HolderDigests,
-    HolderMatch, JoinRequest, Joined, KeepAliveRequest, LastCopiesRequest, LeasesRequest, LeasesResponse, LeaveRequest,
-    LookupRequest, LookupResponse, MembersChange, NewMember, OperateRequest, PutEndpointRequest, RemoveEndpointRequest,
-    ReplaceRequest, Reply, ReportRequest, RevokedRequest, RevokedResponse, RosterRequest, StatusRequest,
-    StatusResponse, TenantsRequest, TenantsResponse, TransferLeaderRequest, WatchScope, method,
+    Allowance, AllowanceRequest, AuditRequest, AuditResponse, BackupPiece, BackupRequest, ChangeMembersRequest,
+    DigestsRequest, HolderDigests, HolderMatch, JoinRequest, Joined, KeepAliveRequest, LastCopiesRequest,
+    LeasesRequest, LeasesResponse, LeaveRequest, LocateRequest, LocateResponse, LookupRequest, LookupResponse,
+    MembersChange, NewMember, OperateRequest, PutEndpointRequest, RemoveEndpointRequest, ReplaceRequest, Reply,
+    ReportRequest, RevokedRequest, RevokedResponse, RosterRequest, StatusRequest, StatusResponse, TenantsRequest,
+    TenantsResponse, TransferLeaderRequest, WatchScope, method,
 };
 use weft_transport::{CallError, Fabric, RefusalCode, Subscription, Target};
 use weft_types::rpc::Method;
@@ -88,6 +89,12 @@ impl MetadataClient {
     #[must_use]
     pub fn with_saved(self, file: PathBuf) -> Self {
         Self { saved: Some(file), ..self }
+    }
+
+    /// The fabric over which it calls.
+    #[must_use]
+    pub fn fabric(&self) -> &Fabric {
+        &self.fabric
     }
 
     /// Addresses of the members known so far.
@@ -188,6 +195,38 @@ impl MetadataClient {
         let generation = grant.generation;
         let request = DigestsRequest { holder, generation, blocks: held.blocks(), groups: held.groups() };
         self.write::<method::Digests, _>(&request, deadline).await
+    }
+
+    /// Tells the leader how many blocks a node holds, and learns how many it may list. `None`: the leader is of an earlier
+    /// release.
+    ///
+    /// # Errors
+    /// No leader answered in time.
+    pub async fn allowance(
+        &self,
+        request: &AllowanceRequest,
+        deadline: Duration,
+    ) -> Result<Option<Allowance>, MetadataError> {
+        match self.write::<method::Allowance, _>(request, deadline).await {
+            Err(MetadataError::Refused(_)) => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+
+    /// Finds the leading blocks of a span by holder, and the nodes that may have more than they list. A member of an
+    /// earlier release names none of these.
+    ///
+    /// # Errors
+    /// No member answered in time.
+    pub async fn locate(&self, request: &LocateRequest, deadline: Duration) -> Result<LocateResponse, MetadataError> {
+        let began = Instant::now();
+        match self.read::<method::Locate>(request, deadline).await {
+            Err(MetadataError::Refused(_)) => {
+                let found = self.lookup_as_of(&request.span, deadline.saturating_sub(began.elapsed())).await?;
+                Ok(LocateResponse { matches: found.matches, leads: Vec::new() })
+            }
+            answer => answer,
+        }
     }
 
     /// Finds the leading blocks by holder, longest match first, in any member's applied state.

@@ -148,7 +148,7 @@ impl Follower {
     /// Finds the leading blocks by holder, longest match first.
     #[must_use]
     pub fn leading(&self, prefix: &[IndexKey]) -> Vec<Match> {
-        self.shared.current.load().index.leading(prefix)
+        self.shared.current.load().index.estimate(prefix)
     }
 
     /// Finds the leading blocks by holder, with a roster that has every matched holder.
@@ -156,7 +156,7 @@ impl Follower {
     pub fn lookup(&self, prefix: &[IndexKey]) -> (Vec<Match>, Arc<Roster>) {
         loop {
             let current = self.shared.current.load();
-            let matches = current.index.leading(prefix);
+            let matches = current.index.estimate(prefix);
             // If this view is still current, every matched holder is in its roster: a number is granted again only with
             // a new roster.
             if Arc::ptr_eq(&current, &self.shared.current.load()) {

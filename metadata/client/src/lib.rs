@@ -26,5 +26,8 @@ pub use client::MetadataClient;
 pub use error::MetadataError;
 pub use follower::Follower;
 pub use metrics::FollowerMetrics;
-pub use weft_index::ReportAck;
-pub use weft_metadata_proto::v1::{GroupDigests, HolderDigests, Joined, StatusResponse};
+pub use weft_index::{Level, ReportAck};
+pub use weft_metadata_proto::v1::{
+    Allowance, AllowanceRequest, Census, GroupDigests, HolderDigests, Joined, Lead, Levels, LocateRequest,
+    StatusResponse,
+};

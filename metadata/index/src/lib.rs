@@ -9,6 +9,8 @@
 //! writer, its owner; [`IndexReader`]s read it from any thread and never wait for the writer. This crate also defines
 //! the records that feed it: [`Report`] with its fixed [`layout`], and [`DirectoryChange`].
 //!
+//! In a large cluster, holders list only some of their blocks ([`Level`]). [`IndexReader::estimate`] includes them.
+//!
 //! ```text
 //!   key ──► table ──► slot ──► set        table: hash table, 9 bytes a block
 //!             (asked once a run: the      slab:  slots in the order in which blocks were stored, 21 bytes a block
@@ -34,8 +36,10 @@ mod atomic;
 mod change;
 mod chunks;
 mod digests;
+mod estimate;
 mod frozen;
 mod key;
+mod level;
 mod prefix_index;
 mod reader;
 mod report;
@@ -48,7 +52,9 @@ mod walk;
 
 pub use change::DirectoryChange;
 pub use digests::{Digests, PartitionId, Partitions};
+pub use estimate::Sighting;
 pub use frozen::{Frozen, Run};
+pub use level::Level;
 pub use prefix_index::build::{Builder, Duplicate};
 pub use prefix_index::{Effect, PrefixIndex, Stats};
 pub use reader::IndexReader;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use weft_types::IndexKey;
 
+use crate::estimate::{self, Sighting};
 use crate::shared::Shared;
 use crate::walk::{self, Match};
 
@@ -21,6 +22,19 @@ impl IndexReader {
     #[must_use]
     pub fn leading(&self, prefix: &[IndexKey]) -> Vec<Match> {
         walk::leading(&self.0, prefix)
+    }
+
+    /// Like [`IndexReader::leading`], but a [sampled](crate::Level) holder counts up to its last leading landmark.
+    #[must_use]
+    pub fn estimate(&self, prefix: &[IndexKey]) -> Vec<Match> {
+        estimate::estimate(&self.0, prefix)
+    }
+
+    /// The [sampled](crate::Level) holders that may have the first block of `span`. If a holder has no landmark of the
+    /// span, the last one of the blocks `before` it counts.
+    #[must_use]
+    pub fn sightings(&self, before: &[IndexKey], span: &[IndexKey]) -> Vec<Sighting> {
+        estimate::sightings(&self.0, before, span)
     }
 }
 

@@ -6,7 +6,8 @@
 //! | `PutEndpoint`, `RemoveEndpoint` | leader | membership of engine replicas in the roster |
 //! | `Report` | leader, after commit | numbered reports of blocks stored and removed |
 //! | `Digests` | leader | compares the blocks a holder has with those the directory lists for it |
-//! | `Lookup`, `LastCopies`, `Roster` | any member | reads of applied state |
+//! | `Allowance` | leader | how many of its blocks a node may list |
+//! | `Lookup`, `Locate`, `LastCopies`, `Roster` | any member | reads of applied state |
 //! | `Watch` | any member | a snapshot, then every applied change, in log order |
 //! | `Status` | any member | state of the member, its group and the directory, for operators |
 //! | `Backup` | any member | its applied state as a snapshot file, for operators |
@@ -22,9 +23,11 @@
 //! type: [`ReportRequest`], [`LookupRequest`], [`DigestsRequest`], [`WatchItem`]. Every request begins with the number of
 //! the Raft group that it is for, its shard.
 
+mod allowance;
 mod backup;
 mod block_list;
 mod digests;
+mod locate;
 mod lookup;
 mod members;
 pub mod method;
@@ -37,9 +40,11 @@ mod shard;
 mod status;
 mod watch;
 
+pub use allowance::{Allowance, AllowanceRequest, Census, Levels};
 pub use backup::{BackupPiece, BackupRequest};
 pub use block_list::BlockList;
 pub use digests::{DigestsRequest, GroupDigests, HolderDigests};
+pub use locate::{Lead, LocateRequest, LocateResponse};
 pub use lookup::{
     HolderMatch, LastCopiesRequest, LastCopiesResponse, LookupRequest, LookupResponse, RosterRequest, RosterResponse,
 };

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use weft_index::{Change, Digests, DirectoryChange, PartitionId, Partitions, Report, ReportAck, ReportForm, Run};
 use weft_metadata_proto::v1::{
-    BlockList, ChangeMembersRequest, CutOff, DigestsRequest, GroupDigests, HolderDigests, HolderMatch, JoinRequest,
-    Joined, KeepAliveRequest, LastCopiesRequest, LastCopiesResponse, LeaveRequest, LookupRequest, LookupResponse,
-    MemberState, MemberStatus, MembersChange, NewMember, PutEndpointRequest, RemoveEndpointRequest, Reply,
-    ReportRequest, RosterRequest, RosterResponse, StatusRequest, StatusResponse, TierStatus, TransferLeaderRequest,
-    WatchFilter, WatchItem, WatchRequest, WatchScope, method,
+    Allowance, AllowanceRequest, BlockList, Census, ChangeMembersRequest, CutOff, DigestsRequest, GroupDigests,
+    HolderDigests, HolderMatch, JoinRequest, Joined, KeepAliveRequest, LastCopiesRequest, LastCopiesResponse, Lead,
+    LeaveRequest, Levels, LocateRequest, LocateResponse, LookupRequest, LookupResponse, MemberState, MemberStatus,
+    MembersChange, NewMember, PutEndpointRequest, RemoveEndpointRequest, Reply, ReportRequest, RosterRequest,
+    RosterResponse, StatusRequest, StatusResponse, TierStatus, TransferLeaderRequest, WatchFilter, WatchItem,
+    WatchRequest, WatchScope, method,
 };
 use weft_types::rpc::{Message, Method};
 use weft_types::{
@@ -150,6 +151,8 @@ fn method_numbers() {
     assert_eq!(all.to_vec(), (20..).zip(names).collect::<Vec<_>>());
     let operators = [id::<method::ChangeMembers>(), id::<method::TransferLeader>()];
     assert_eq!(id::<method::Backup>(), (42, "backup"));
+    assert_eq!(id::<method::Allowance>(), (31, "allowance"));
+    assert_eq!(id::<method::Locate>(), (32, "locate"));
     assert_eq!(id::<method::LastCopies>(), (48, "last_copies"));
     assert_eq!(operators, [(40, "change_members"), (41, "transfer_leader")]);
 }
@@ -431,4 +434,40 @@ fn members() {
     check(&Reply::Done(MembersChange::Silent { id: MemberId::new(4) }), &[("00 02 04", "done: 4 does not answer")]);
     check(&TransferLeaderRequest { to: None }, &[("00", "shard"), ("00", "to the most up-to-date member")]);
     check(&Reply::Done(MemberId::new(3)), &[("00 03", "done: 3 leads")]);
+}
+
+#[test]
+fn allowance() {
+    let mut host = Census { values: 7, ..Census::default() };
+    host.by_level[1] = 9;
+    let empty = Census::default();
+    let request = AllowanceRequest { node: "n1".parse().unwrap(), host, disk: empty, devices: empty };
+    let zeros = |count| "00".repeat(count);
+    let fields = [
+        ("00 02 6e31", "shard, node"),
+        ("00 09", "host"),
+        (&zeros(14), "its levels"),
+        ("07", "values"),
+        (&zeros(34), "others"),
+    ];
+    check(&request, &fields);
+    let levels = |memory: u8, disk: u8| Levels { memory: memory.into(), disk: disk.into() };
+    let allowance = Allowance { least: levels(2, 5), most: levels(3, 6), values: 8 };
+    check(&Reply::Done(allowance), &[("00", "done"), ("02 05", "least"), ("03 06", "most"), ("08", "values")]);
+}
+
+#[test]
+fn locate() {
+    let request = LocateRequest { before: vec![key(0xaa)], span: vec![key(0xbb)] };
+    check(
+        &request,
+        &[("00 01", "shard, one key"), (&"aa".repeat(16), "before"), ("01", "one key"), (&"bb".repeat(16), "span")],
+    );
+    let lead = Lead {
+        node: "n1".parse().unwrap(),
+        fabric: "10.0.0.1:8".parse().unwrap(),
+        bulk: "10.0.0.1:9".parse().unwrap(),
+    };
+    let fields = [("00 01 02 6e31", "no match, one lead"), ("00 0a000001 08", "fabric"), ("00 0a000001 09", "bulk")];
+    check(&LocateResponse { matches: Vec::new(), leads: vec![lead] }, &fields);
 }

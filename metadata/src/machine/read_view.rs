@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_index::{IndexReader, Match};
+use weft_index::IndexReader;
 use weft_metadata_state::{DirectoryChange, Limits};
-use weft_types::{IndexKey, LogTime, Roster, Serial};
+use weft_types::{LogTime, Roster, Serial};
 
 use super::State;
 
@@ -66,12 +66,12 @@ pub(super) fn leaves_roster(change: &DirectoryChange) -> bool {
     matches!(change, Blocks(_) | Tenant(..) | Group(..) | Lease(..))
 }
 
-/// Finds the leading blocks by holder, with a view whose roster was valid during the lookup: it has every matched
-/// holder. `latest` returns the view after the last entry.
-pub(crate) fn lookup(latest: impl Fn() -> Arc<ReadView>, prefix: &[IndexKey]) -> (Vec<Match>, Arc<ReadView>) {
+/// Reads the index, with a view whose roster was valid meanwhile: it has every holder that was found. `latest` returns
+/// the view after the last entry.
+pub(crate) fn read<T>(latest: impl Fn() -> Arc<ReadView>, find: impl Fn(&IndexReader) -> T) -> (T, Arc<ReadView>) {
     let mut before = latest();
     loop {
-        let matches = before.blocks.leading(prefix);
+        let matches = find(&before.blocks);
         let after = latest();
         // A holder gets blocks only after the roster that grants it. So if the roster is unchanged, every matched
         // number still refers to the same holder.

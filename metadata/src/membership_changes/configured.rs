@@ -14,6 +14,7 @@ use tracing::{debug, info};
 use weft_types::{Requester, Role};
 
 use super::{Changed, MembershipChanges, Refused, one_at_a_time};
+use crate::configured_members::ConfiguredMembers;
 
 /// Interval of the checks.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -24,14 +25,13 @@ type Silent = BTreeMap<u64, Instant>;
 impl MembershipChanges {
     /// Compares the group with the configured members while this member leads. Members that are not configured are
     /// removed after `remove_after` without an answer, if given. Never returns.
-    pub(crate) async fn follow_configured(self, configured: BTreeMap<u64, SocketAddr>, remove_after: Option<Duration>) {
+    pub(crate) async fn follow_configured(self, configured: ConfiguredMembers, remove_after: Option<Duration>) {
         let mut silent = Silent::new();
         loop {
             sleep(LOOK_EVERY).await;
-            for (id, addr) in &configured {
+            for (id, addr) in configured.all() {
+                let Some(addr) = addr else { continue };
                 let members = self.clone();
-                let id = *id;
-                let addr = *addr;
                 let followed = one_at_a_time(&self.changing, async move { members.follow(id, addr).await }).await;
                 if let Ok(Err(Refused::Because(reason))) = followed {
                     debug!(member = id, reason, "cannot update the address of a member that has moved");
@@ -57,7 +57,7 @@ impl MembershipChanges {
     }
 
     /// Removes one member that is not configured and has been silent for `after`.
-    async fn remove_gone(&self, configured: &BTreeMap<u64, SocketAddr>, silent: &mut Silent, after: Duration) {
+    async fn remove_gone(&self, configured: &ConfiguredMembers, silent: &mut Silent, after: Duration) {
         self.update_silent(configured, silent).await;
         let gone = silent.iter().find(|(_, since)| since.elapsed() >= after);
         let Some((&id, _)) = gone else { return };
@@ -72,7 +72,7 @@ impl MembershipChanges {
     }
 
     /// Asks the members that are not configured. A new leader starts to count anew.
-    async fn update_silent(&self, configured: &BTreeMap<u64, SocketAddr>, silent: &mut Silent) {
+    async fn update_silent(&self, configured: &ConfiguredMembers, silent: &mut Silent) {
         if self.group.leadership().is_none() {
             silent.clear();
             return;
@@ -81,7 +81,7 @@ impl MembershipChanges {
         let known: BTreeMap<u64, SocketAddr> =
             metrics.membership_config.membership().nodes().map(|(id, node)| (*id, node.addr)).collect();
         silent.retain(|id, _| known.contains_key(id));
-        for (id, addr) in known.into_iter().filter(|(id, _)| *id != self.group.me && !configured.contains_key(id)) {
+        for (id, addr) in known.into_iter().filter(|(id, _)| *id != self.group.me && !configured.lists(*id)) {
             if self.hello(id, addr).await.is_ok() {
                 silent.remove(&id);
             } else {

@@ -22,6 +22,7 @@ use weft_types::{Name, Role};
 use super::outgoing::{self, Sending};
 use super::wire::{self, AppendMessage, VoteMessage};
 use super::{DiskId, MemberNode, RaftGroupId, Types};
+use crate::configured_members::ConfiguredMembers;
 use crate::group_binding::GroupBinding;
 
 /// Pause before an unreachable peer is contacted again. It is shorter than an election timeout, so that the leader
@@ -54,7 +55,7 @@ pub(crate) struct Network {
     fabric: Fabric,
     reachability_by_peer: BTreeMap<u64, Arc<Reachability>>,
     /// Configured addresses of the members.
-    seeds: BTreeMap<u64, SocketAddr>,
+    seeds: ConfiguredMembers,
 }
 
 /// Client of one peer.
@@ -115,7 +116,7 @@ struct Outage {
 }
 
 impl Network {
-    pub(crate) fn new(me: u64, binding: GroupBinding, fabric: Fabric, seeds: BTreeMap<u64, SocketAddr>) -> Self {
+    pub(crate) fn new(me: u64, binding: GroupBinding, fabric: Fabric, seeds: ConfiguredMembers) -> Self {
         Self { me, binding, fabric, reachability_by_peer: BTreeMap::new(), seeds }
     }
 }
@@ -124,7 +125,7 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, id: u64, node: &MemberNode) -> Peer {
-        let configured = self.seeds.get(&id).filter(|addr| **addr != node.addr).map(|addr| target(id, *addr));
+        let configured = self.seeds.addr(id).filter(|addr| *addr != node.addr).map(|addr| target(id, addr));
         let reachability = self.reachability_by_peer.entry(id).or_default().clone();
         Peer {
             me: self.me,

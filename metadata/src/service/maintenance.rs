@@ -100,7 +100,8 @@ impl Maintenance {
         if is_full && leads && self.refusals.is_due() {
             warn!(
                 blocks_max,
-                "the directory is full, so routers cannot find new blocks: raise `blocks_max` of every member"
+                "the directory is full, so routers cannot find new blocks: upgrade all nodes, so that they list a \
+                 sample, or raise `blocks_max` of every member"
             );
         }
     }

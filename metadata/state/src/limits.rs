@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// so that every replica refuses the same commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Limits {
-    /// Distinct blocks. Default 16 million, at about 32 bytes each: 0.5 GiB per member. At most 134 million.
+    /// Distinct blocks. 16 million until the first leader has proposed its setting. At most 134 million.
     pub blocks: u64,
     /// Holder numbers, including retired ones that are not swept yet. Default and at most 16,384.
     pub holders: u32,

@@ -128,6 +128,11 @@ impl Peers {
         UnderWay { peers: self, node: node.clone() }
     }
 
+    /// Whether a peer may be called: it did not just fail.
+    pub(crate) fn allows(&self, node: &NodeId) -> bool {
+        self.peers.lock().get(node).is_none_or(|state| state.breaker.allows(Instant::now()))
+    }
+
     /// Records a successful fetch.
     pub(crate) fn succeeded(&self, node: &NodeId) {
         self.change(node, |state| state.breaker.succeeded());

@@ -17,12 +17,12 @@ use tokio::time::Instant;
 use weft_metadata_client::MetadataError;
 use weft_store::{Arena, ReservedSlot};
 use weft_transport::{FetchRequest, Target};
-use weft_types::{BlockHash, NodeId, Owner, Role, Tier};
+use weft_types::{BlockHash, IndexKey, NodeId, Owner, Role, Tier};
 
 use super::flights::Flight;
 use super::shares::Shares;
 use super::sink::ArenaSink;
-use super::{Fetcher, Remote, absent, arbiter};
+use super::{Fetcher, Remote, absent, arbiter, leads};
 use crate::directory::PeerHolder;
 
 /// Time without data after which a stream leaves a peer if another has the blocks: 200 ms, more than a lost packet
@@ -43,6 +43,15 @@ impl Landing<'_> {
     fn block_bytes(&self) -> u64 {
         self.arena.region().geometry().block_bytes
     }
+}
+
+/// What is known of the holders of a span before the directory is asked.
+#[derive(Debug, Default)]
+pub(super) struct Clues {
+    /// Peers that are expected to have all of it.
+    pub(super) hinted: Vec<(NodeId, SocketAddr)>,
+    /// Landmarks of the blocks before it.
+    pub(super) trail: Vec<IndexKey>,
 }
 
 /// State that the streams of a flight share while they fetch one part of it.
@@ -69,10 +78,10 @@ impl Fetcher {
         mut span: &[BlockHash],
         mut wanted: Vec<usize>,
         computing: Option<Duration>,
-        hinted: Vec<(NodeId, SocketAddr)>,
+        Clues { hinted, mut trail }: Clues,
     ) {
         let mut holders = if hinted.is_empty() {
-            self.holders(remote, span, landing.deadline).await
+            self.find_holders(remote, &trail, span, landing.deadline).await
         } else {
             hinted.into_iter().map(|(node, bulk)| PeerHolder::hinted(node, bulk, span.len())).collect()
         };
@@ -86,7 +95,8 @@ impl Fetcher {
                 let missing = absent(landing.arena, part, |at| wanted.binary_search(&at).is_ok());
                 if all_fetched && missing.is_empty() { Ok(()) } else { Err(()) }
             };
-            let naming = async { Ok(self.holders(remote, rest, landing.deadline).await) };
+            trail = leads::trail(&trail, part);
+            let naming = async { Ok(self.find_holders(remote, &trail, rest, landing.deadline).await) };
             let Ok(((), named)) = try_join(arriving, naming).await else { return };
             (span, holders) = (rest, named);
             wanted = later.into_iter().map(|at| at - next).collect();
@@ -158,6 +168,13 @@ impl Fetcher {
         for holder in &mut holders {
             holder.blocks += from;
             holder.in_memory += from;
+        }
+        // The directory has only the landmarks of a peer that was asked.
+        for asked in plan.holders.iter().filter(|holder| holder.was_asked) {
+            holders.retain(|holder| holder.node != asked.node || holder.blocks > asked.blocks);
+            if holders.iter().all(|holder| holder.node != asked.node) {
+                holders.push(asked.clone());
+            }
         }
         holders
     }
@@ -235,14 +252,14 @@ impl Fetcher {
     }
 
     /// Asks the directory, unless it has just failed. Without an answer, the result is empty.
-    pub(super) async fn ask_directory<T, F: Future<Output = Result<Vec<T>, MetadataError>>>(
+    pub(super) async fn ask_directory<T: Default, F: Future<Output = Result<T, MetadataError>>>(
         &self,
         remote: &Remote,
         deadline: Instant,
         ask: impl FnOnce(Duration) -> F,
-    ) -> Vec<T> {
+    ) -> T {
         if !remote.peers.directory_allows() {
-            return Vec::new();
+            return T::default();
         }
         let patience = self.timeouts.lookup.min(deadline.saturating_duration_since(Instant::now()));
         let error = match ask(patience).await {
@@ -258,7 +275,7 @@ impl Fetcher {
         if remote.peers.record_directory_timeout(given, fair) {
             tracing::warn!(%error, "cannot look up the holders of a prefix in the directory: not fetching for a while");
         }
-        Vec::new()
+        T::default()
     }
 
     /// Fetches the blocks that have a slot from one peer, and returns those that landed. If the peer is `replaceable`,

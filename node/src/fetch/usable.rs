@@ -1,15 +1,17 @@
 //! Fetches the longest usable prefix of a prompt, for contracts with tails.
 //!
 //! Blocks after the last checkpoint are of no use, so the checkpoint is chosen before anything is fetched. That takes two
-//! round trips to the directory at most: one for the blocks that this node lacks, and one for their tails.
+//! round trips to the directory at most: one for the blocks that this node lacks, and one for their tails. Peers
+//! that list only a sample are asked for both, too.
 //!
 //! A fetch that is given up spares the engine nothing beyond the checkpoint before it. It ends, at the latest, when the
 //! engine would have computed what it is for.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use tokio::time::Instant;
+use weft_metadata_client::Lead;
 use weft_store::Arena;
 use weft_types::{BlockHash, Owner, Tail};
 
@@ -18,6 +20,9 @@ use crate::hit::HitSearch;
 
 /// Checkpoints that one load tries: 3. After these, it has what is in host memory.
 const ATTEMPTS_MAX: usize = 3;
+
+/// Blocks and slots that peers hold, each with a peer that has said so if the directory does not list it.
+type AtPeers = HashMap<BlockHash, Option<Lead>>;
 
 impl Fetcher {
     /// Extends a search to the disk, peers and the bucket. Fetched blocks are accounted to `owner`.
@@ -41,7 +46,10 @@ impl Fetcher {
             // Each slot is worth its share of what the whole hit spares.
             let computing = limits.computing.map(|each| each.mul_f64(gain as f64 / missing.len().max(1) as f64));
             let mut run = Vec::new();
-            self.extend(&search.arena, owner, &missing, &mut run, Limits { computing, ..limits }).await;
+            // Tails come first, and are no landmarks: the directory would not lead to the peer that has them.
+            let lead = missing.iter().find_map(|slot| at_peers.get(slot)?.as_ref());
+            let hinted = lead.map(|lead| (lead.node.clone(), lead.bulk)).into_iter().collect();
+            self.extend_hinted(&search.arena, owner, &missing, &mut run, Limits { computing, ..limits }, hinted).await;
             let gap = missing.get(run.len()).copied();
             search.add(&missing, run);
             let Some(gap) = gap else { return };
@@ -49,40 +57,68 @@ impl Fetcher {
         }
     }
 
-    /// Finds out how many leading blocks exist. Returns the last slots of those of their tails that peers hold.
-    async fn survey(&self, search: &mut HitSearch, deadline: Instant) -> HashSet<BlockHash> {
+    /// Finds out how many leading blocks exist. Returns those that peers hold, and the last slots of their tails.
+    async fn survey(&self, search: &mut HitSearch, deadline: Instant) -> AtPeers {
         let HitSearch { arena, rule, blocks, matched, usable, .. } = search;
         let lacking: Vec<_> = blocks[*matched..].iter().copied().filter(|block| !self.has(arena, block)).collect();
-        let at_peers = self.at_peers(&lacking, deadline).await;
-        let gap = lacking.iter().find(|block| !at_peers.contains(*block));
+        let (leads, listed) = tokio::join!(self.leads(blocks, deadline), self.listed(&lacking, deadline));
+        let mut at_peers = self.with_answers(listed, &leads, &lacking, deadline).await;
+        let gap = lacking.iter().find(|block| !at_peers.contains_key(*block));
         *matched = blocks.iter().take_while(|block| Some(*block) != gap).count();
         let mut lacking = Vec::new();
         for block in blocks.iter().take(*matched).skip(*usable) {
             let tails = rule.tails().iter().filter(|tail| !self.has_tail(arena, block, tail));
             lacking.extend(tails.map(|tail| tail.last_slot(block)));
         }
-        self.at_peers(&lacking, deadline).await
+        at_peers.extend(self.listed(&lacking, deadline).await);
+        self.with_answers(at_peers, &leads, &lacking, deadline).await
+    }
+
+    /// The peers that may have more of a prompt than they list.
+    async fn leads(&self, blocks: &[BlockHash], deadline: Instant) -> Vec<Lead> {
+        match self.remote.as_ref().filter(|_| Instant::now() < deadline) {
+            Some(remote) => self.locate(remote, &[], blocks, deadline).await.leads,
+            None => Vec::new(),
+        }
+    }
+
+    /// Adds those of these blocks that the leads have.
+    async fn with_answers(
+        &self,
+        mut known: AtPeers,
+        leads: &[Lead],
+        blocks: &[BlockHash],
+        deadline: Instant,
+    ) -> AtPeers {
+        let Some(remote) = &self.remote else { return known };
+        for (lead, answer) in self.ask_leads(remote, leads, blocks, deadline).await {
+            for (block, _) in blocks.iter().zip(answer).filter(|(_, presence)| presence.is_held()) {
+                known.entry(*block).or_default().get_or_insert_with(|| lead.clone());
+            }
+        }
+        known
     }
 
     /// Length of the longest prefix that can be made usable without the blocks and slots that have `failed` to arrive.
-    fn best_checkpoint(&self, search: &HitSearch, at_peers: &HashSet<BlockHash>, failed: &[BlockHash]) -> usize {
+    fn best_checkpoint(&self, search: &HitSearch, at_peers: &AtPeers, failed: &[BlockHash]) -> usize {
         let blocks = &search.blocks[..search.matched];
         let leading = blocks.iter().take_while(|block| !failed.contains(block)).count();
         search.rule.usable(leading, |at, tail| {
             let block = &blocks[at];
-            let exists = at_peers.contains(&tail.last_slot(block)) || self.has_tail(&search.arena, block, tail);
+            let exists = at_peers.contains_key(&tail.last_slot(block)) || self.has_tail(&search.arena, block, tail);
             exists && (failed.is_empty() || tail.slots(block).all(|slot| !failed.contains(&slot)))
         })
     }
 
     /// Those of these blocks that the directory lists at other nodes.
-    async fn at_peers(&self, blocks: &[BlockHash], deadline: Instant) -> HashSet<BlockHash> {
+    async fn listed(&self, blocks: &[BlockHash], deadline: Instant) -> AtPeers {
         let Some(remote) = self.remote.as_ref().filter(|_| !blocks.is_empty() && Instant::now() < deadline) else {
-            return HashSet::new();
+            return AtPeers::new();
         };
         let keys: Vec<_> = blocks.iter().map(BlockHash::index_key).collect();
-        let held = self.ask_directory(remote, deadline, |patience| remote.directory.held(&keys, patience)).await;
-        blocks.iter().zip(held).filter_map(|(block, is_held)| is_held.then_some(*block)).collect()
+        let held: Vec<bool> =
+            self.ask_directory(remote, deadline, |patience| remote.directory.held(&keys, patience)).await;
+        blocks.iter().zip(held).filter_map(|(block, is_held)| is_held.then_some((*block, None))).collect()
     }
 
     fn has_tail(&self, arena: &Arena, block: &BlockHash, tail: &Tail) -> bool {

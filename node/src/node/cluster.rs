@@ -46,6 +46,7 @@ impl Clustered {
         let name = &config.name;
         let node = fabrics::node_spec(config, incarnation, fabric);
         let members = config.metadata.clone();
+        members.log_unknown();
         let metadata = MetadataClient::new(fabric.control.clone(), members.to_vec());
         let metadata = metadata.with_lookup(move || members.look_up());
         let accounts = metadata.follow_accounts(FollowerMetrics::register(&telemetry.registry));
@@ -71,7 +72,7 @@ impl Clustered {
             reporter,
             drainer: Arc::new(drainer),
             accounts,
-            directory: Arc::new(MetadataDirectory::new(metadata.clone(), name.clone())),
+            directory: Arc::new(MetadataDirectory::new(metadata.clone(), fabric.control.clone(), name.clone())),
             metadata,
             control: fabric.control.clone(),
             bulk: Arc::clone(&fabric.bulk),

@@ -14,6 +14,7 @@ use crate::drain::{Drain, Drainer};
 use crate::fetch::Fetcher;
 use crate::handover::{Offer, Prefetcher, Taker};
 use crate::heirs::{AskHeir, Heirs};
+use crate::holds::{Holds, holds};
 use crate::identities::AskIdentities;
 use crate::inspect;
 use crate::inventory;
@@ -47,6 +48,8 @@ impl Answering {
             move |_, request: KeepRequest| std::future::ready(keep::keep(&arenas, &accounts.accounts(), &request));
         let kept = Arc::clone(&tiers.arenas);
         let promised = move |_, ()| std::future::ready(Ok(keep::promised(&kept)));
+        let holding = tiers.clone();
+        let holds = move |_, request| std::future::ready(holds(&holding, &request));
         let cleared = tiers.clone();
         let clear = move |peer, request| clear::clear(cleared.clone(), leases.clone(), peer, request);
         let inspected = tiers.clone();
@@ -92,6 +95,7 @@ impl Answering {
                 .rpc::<AskBucket, _, _>(&[Role::Admin], bucket)
                 .rpc::<inspect::Inspect, _, _>(&[Role::Admin], inspect)
                 .rpc::<Offer, _, _>(&[Role::Node, Role::Admin], offer)
+                .rpc::<Holds, _, _>(&[Role::Node, Role::Admin], holds)
                 .rpc::<Prefetch, _, _>(&[Role::Router], prefetch)
                 .rpc::<Keep, _, _>(&[Role::Router], keep)
                 .rpc::<keep::AskPromised, _, _>(&[Role::Admin], promised)

@@ -19,6 +19,12 @@ use super::held::Held;
 use super::outbox::Outbox;
 use crate::metrics::Metrics;
 
+/// Keys that one round of a repair copies, at the least: 256 Ki, which take 4 MiB.
+const ROUND_KEYS: u64 = 1 << 18;
+
+/// Most rounds that it takes to replace all partitions, since each round visits all blocks.
+const ROUNDS_MAX: usize = 32;
+
 /// Result of a comparison.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Compared {
@@ -69,7 +75,7 @@ pub async fn compare(
         outbox.make_stale();
         return Ok(Compared::Repairing);
     }
-    let differing = differing(&held, &listed);
+    let mut differing = differing(&held, &listed);
     let Some(_) = differing.first() else {
         metrics.comparisons.same.inc();
         outbox.found_same();
@@ -82,6 +88,8 @@ pub async fn compare(
     if !outbox.found_different(blocks) {
         return Ok(Compared::Done);
     }
+    let within_round = ROUND_KEYS * PartitionId::COUNT as u64 / held.blocks().max(1);
+    differing.truncate(usize::try_from(within_round).unwrap_or(usize::MAX).max(PartitionId::COUNT / ROUNDS_MAX));
     let mut wanted = vec![false; PartitionId::COUNT];
     for partition in &differing {
         wanted[usize::from(partition.get())] = true;

@@ -3,12 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use weft_types::{EndpointId, HolderGrant, Tier};
+use weft_index::Level;
+use weft_metadata_client::{AllowanceRequest, Census};
+use weft_types::{EndpointId, HolderGrant, NodeId, Tier};
 
+use super::contents::{Contents, DiskContents};
 use super::held::Held;
+use super::listing::Listing;
 use super::outbox::Outbox;
 use super::reporter::Attached;
+use crate::arenas::Arenas;
 use crate::disk::Disk;
+
+/// Most reports that may wait when a page is added. The outbox of a busy holder is never empty.
+const WAITING_MAX: usize = 8;
 
 /// All holders of the node.
 pub(super) struct Holders {
@@ -20,8 +28,10 @@ pub(super) struct Holders {
 /// A holder: the blocks that it has, and the reports about them.
 pub(super) struct Holder {
     pub(super) tier: Tier,
-    pub(super) held: Arc<dyn Held>,
+    pub(super) listing: Listing,
     pub(super) outbox: Outbox,
+    /// It has a new grant, and the leader has not heard of its blocks yet.
+    pub(super) awaits_allowance: bool,
 }
 
 /// The holder of the disk tier.
@@ -51,27 +61,51 @@ impl Holders {
         let own = std::iter::once(&mut self.host).chain(self.disk.iter_mut().map(|side| &mut side.holder));
         own.chain(self.endpoints.values_mut().map(|endpoint| &mut endpoint.device))
     }
+
+    /// The blocks of all holders, counted.
+    pub(super) fn counts(&self, node: &NodeId) -> AllowanceRequest {
+        let of = |tier| {
+            let holders = self.all().filter(|holder| holder.tier == tier);
+            holders.map(|holder| holder.listing.census()).fold(Census::default(), Census::and)
+        };
+        AllowanceRequest { node: node.clone(), host: of(Tier::Host), disk: of(Tier::Disk), devices: of(Tier::Device) }
+    }
 }
 
 impl Holder {
-    pub(super) fn new(tier: Tier, held: Arc<dyn Held>) -> Self {
-        Self { tier, held, outbox: Outbox::default() }
+    pub(super) fn new(tier: Tier, contents: Arc<dyn Contents>) -> Self {
+        Self { tier, listing: Listing::new(contents), outbox: Outbox::default(), awaits_allowance: false }
     }
 
-    /// Starts over under a new grant, with a report of all blocks held.
+    /// Starts over under a new grant. [`Holder::relist`] reports the blocks.
     pub(super) fn start(&mut self, grant: HolderGrant) {
-        let mut keys = Vec::new();
-        // The blocks held already include the changes.
-        drop(self.held.cut(&mut |key| keys.push(key)));
-        tracing::info!(
-            holder = %grant.key, number = %grant.holder, generation = %grant.generation, blocks = keys.len(), "listed",
-        );
-        self.outbox.start(grant, keys);
+        self.listing.restart();
+        let blocks = self.listing.census().landmarks(Level::ALL);
+        tracing::info!(holder = %grant.key, number = %grant.holder, generation = %grant.generation, blocks, "listed");
+        self.outbox.start(grant, []);
+        self.awaits_allowance = true;
+    }
+
+    /// Moves the next page of a relisting into the outbox, once that is nearly empty. Returns `true` if there were too many
+    /// changes, and a resync begins.
+    pub(super) fn relist(&mut self) -> bool {
+        if !self.listing.is_relisting() || self.outbox.is_stale() || self.outbox.waiting() > WAITING_MAX {
+            return false;
+        }
+        if self.listing.has_begun() {
+            self.outbox.ask_comparison();
+        }
+        let Some(page) = self.listing.page() else {
+            self.outbox.break_off();
+            return true;
+        };
+        self.outbox.note_all(page);
+        false
     }
 
     /// Moves the changes into the outbox. Returns `true` if there were too many, and a resync begins.
     pub(super) fn collect(&mut self) -> bool {
-        match self.held.take_changes() {
+        match self.listing.take_changes() {
             Some(changes) => self.outbox.note(changes),
             None => {
                 self.outbox.break_off();
@@ -82,8 +116,9 @@ impl Holder {
 }
 
 impl DiskSide {
-    pub(super) fn new(disk: Arc<Disk>) -> Self {
-        Self { holder: Holder::new(Tier::Disk, disk.clone()), disk, waiting: None }
+    pub(super) fn new(disk: Arc<Disk>, arenas: Arc<Arenas>) -> Self {
+        let contents = DiskContents::new(Arc::clone(&disk), arenas);
+        Self { holder: Holder::new(Tier::Disk, Arc::new(contents)), disk, waiting: None }
     }
 
     /// Whether a new grant is needed.

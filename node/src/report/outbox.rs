@@ -81,8 +81,12 @@ impl Outbox {
     /// Starts over under a new grant, with a report of all blocks held.
     pub fn start(&mut self, grant: HolderGrant, held: impl IntoIterator<Item = IndexKey>) {
         *self = Self { grant: Some(grant), ..Self::default() };
-        // All of it is reported, regardless of the limit.
-        self.make_reports(held.into_iter().map(Change::Stored));
+        self.note_all(held.into_iter().map(Change::Stored));
+    }
+
+    /// Adds changes, in order, regardless of the limit.
+    pub(super) fn note_all(&mut self, changes: impl IntoIterator<Item = Change>) {
+        self.make_reports(changes);
         self.max = self.reports.len() + REPORTS_MAX;
     }
 

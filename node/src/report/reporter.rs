@@ -12,9 +12,10 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_index::Report;
-use weft_metadata_client::{MetadataClient, MetadataError};
+use weft_metadata_client::{Allowance, AllowanceRequest, MetadataClient, MetadataError};
 use weft_types::{Contract, EndpointId, EndpointSpec, HolderKey, ModelKey, NodeSpec, Tier};
 
+use super::allowance::{Sampling, keep_asking};
 use super::comparison::{Compared, compare};
 use super::device::DeviceHeld;
 use super::holders::{DiskSide, Endpoint, Holder, Holders};
@@ -103,6 +104,10 @@ pub(crate) struct Reporter {
     pace: Pace,
     lease: watch::Sender<Option<Duration>>,
     holders: Holders,
+    sampling: Sampling,
+    /// The latest counts of the blocks, for the task that tells the leader; `None` before the first grant.
+    counts: watch::Sender<Option<AllowanceRequest>>,
+    allowances: watch::Receiver<Option<Allowance>>,
     arenas: Arc<Arenas>,
     /// Endpoints whose engine is gone, and which have to be removed from metadata.
     gone: Vec<EndpointSpec>,
@@ -126,6 +131,7 @@ enum Event {
     Unknown,
     Retry,
     Turn,
+    Allowance,
 }
 
 /// When to update metadata again.
@@ -174,7 +180,7 @@ pub(crate) async fn refused(verdict: &mut watch::Receiver<Option<Verdict>>) -> S
 }
 
 impl Reporter {
-    /// Starts the reporter and the keep-alive task. They end with [`ReporterHandle::leave`] or with the node.
+    /// Starts the reporter and the tasks that ask for leases and allowances. They end with [`ReporterHandle::leave`] or with the node.
     pub(crate) fn spawn(
         metadata: MetadataClient,
         node: NodeSpec,
@@ -188,6 +194,10 @@ impl Reporter {
         let (lease, leased) = watch::channel(None);
         let unknown = Arc::new(Notify::new());
         tasks.spawn(keep_alive(metadata.clone(), node.id.clone(), node.incarnation, leased, Arc::clone(&unknown)));
+        let (counts, counted) = watch::channel(None);
+        let (answers, allowances) = watch::channel(None);
+        tasks.spawn(keep_asking(metadata.clone(), counted, answers));
+        let disk = tiers.disk.map(|disk| DiskSide::new(disk, Arc::clone(&tiers.arenas)));
         let reporter = Self {
             metadata,
             node,
@@ -196,11 +206,10 @@ impl Reporter {
             pace: Pace::new(terms.anti_entropy, Instant::now(), rand::random()),
             lease,
             arenas: Arc::clone(&tiers.arenas),
-            holders: Holders {
-                host: Holder::new(Tier::Host, tiers.arenas),
-                disk: tiers.disk.map(DiskSide::new),
-                endpoints: BTreeMap::new(),
-            },
+            holders: Holders { host: Holder::new(Tier::Host, tiers.arenas), disk, endpoints: BTreeMap::new() },
+            sampling: Sampling::default(),
+            counts,
+            allowances,
             gone: Vec::new(),
             superseded: BTreeMap::new(),
             return_period: ReturnPeriod::new(terms.anti_entropy, Instant::now()),
@@ -229,6 +238,7 @@ impl Reporter {
                 () = changed.notified(), if retry.is_none() => Event::Changed,
                 () = wait_until(retry.or(self.return_period.end())) => Event::Retry,
                 () = wait_until(self.pace.next()) => Event::Turn,
+                Ok(()) = self.allowances.changed() => Event::Allowance,
             };
             match event {
                 Event::Command(None) => return,
@@ -249,6 +259,10 @@ impl Reporter {
                 }
                 Event::Retry => {}
                 Event::Turn => self.turn(),
+                Event::Allowance => {
+                    let allowance = *self.allowances.borrow_and_update();
+                    self.allow(allowance);
+                }
             }
             let updated = self.update().await;
             let waiting = self.waiting();
@@ -367,6 +381,7 @@ impl Reporter {
         // First, because new endpoints may take the names of removed ones.
         self.remove_gone().await?;
         while self.grant().await? == Put::Again {}
+        self.relist().await?;
         let sent = self.send().await?;
         let next = self.compare().await?;
         self.remove_missing_engines().await?;
@@ -382,6 +397,44 @@ impl Reporter {
         self.holders.disk.iter_mut().for_each(DiskSide::begin);
         for holder in self.holders.all_mut() {
             self.metrics.resyncs.overflow.inc_by(u64::from(holder.collect()));
+        }
+    }
+
+    /// Reports the next pages of holders that have a new grant or a new level. The leader hears how many blocks there
+    /// are before the first one is reported.
+    async fn relist(&mut self) -> Result<(), MetadataError> {
+        let counts = self.holders.counts(&self.node.id);
+        self.counts.send_replace(Some(counts.clone()));
+        if self.holders.all().any(|holder| holder.awaits_allowance) {
+            let allowance = self.metadata.allowance(&counts, self.deadline).await?;
+            self.allow(allowance);
+        }
+        for holder in self.holders.all_mut() {
+            holder.awaits_allowance = false;
+            self.metrics.resyncs.overflow.inc_by(u64::from(holder.relist()));
+            self.metrics.unlisted_values.inc_by(holder.listing.take_dropped_values());
+        }
+        Ok(())
+    }
+
+    /// Follows an answer of the leader. One of an earlier release gives none, and the levels stay as they are.
+    fn allow(&mut self, allowance: Option<Allowance>) {
+        let before = self.sampling.levels();
+        if let Some(allowance) = &allowance {
+            self.sampling.follow(allowance, Instant::now());
+        }
+        let levels = self.sampling.levels();
+        if levels != before {
+            tracing::info!(
+                memory = levels.memory.stride(),
+                disk = levels.disk.stride(),
+                "listing one in so many blocks, for which the directory has room (`blocks_max` of the members)"
+            );
+        }
+        for holder in self.holders.all() {
+            let level = levels.of(holder.tier);
+            holder.listing.allow(level, allowance.map_or(u64::MAX, |allowance| allowance.values));
+            self.metrics.listing_stride.with_label_values(&[holder.tier.as_str()]).set(level.stride().into());
         }
     }
 
@@ -522,8 +575,8 @@ impl Reporter {
     /// Compares the holders that are due, and whose reports are all acknowledged.
     async fn compare(&mut self) -> Result<Next, MetadataError> {
         let mut next = Next::WhenSomethingHappens;
-        for Holder { held, outbox, .. } in self.holders.all_mut() {
-            match compare(&self.metadata, outbox, &**held, self.deadline, &self.metrics).await? {
+        for Holder { listing, outbox, .. } in self.holders.all_mut().filter(|holder| !holder.listing.is_relisting()) {
+            match compare(&self.metadata, outbox, listing, self.deadline, &self.metrics).await? {
                 Compared::Repairing => next = Next::Now,
                 Compared::Early if next != Next::Now => next = Next::Later,
                 Compared::Early | Compared::Done => {}

@@ -63,6 +63,10 @@ impl Fleet {
 
     /// A real metadata group, of one member.
     pub(crate) async fn real_group(&self) -> Metadata {
+        self.real_group_with(|_| {}).await
+    }
+
+    pub(crate) async fn real_group_with(&self, change: impl FnOnce(&mut weft_metadata::Config)) -> Metadata {
         // The configuration contains the address, so this takes a port that was free just now, at an address where
         // nothing else takes ports.
         let addr = UdpSocket::bind((own_ip(), 0)).unwrap().local_addr().unwrap();
@@ -71,6 +75,7 @@ impl Fleet {
         let mut config =
             weft_metadata::Config::new(member, [(member, addr)].into(), data, self.identity("metadata", "1"));
         (config.fabric, config.admin) = (addr, "127.0.0.1:0".parse().unwrap());
+        change(&mut config);
         Metadata::bind(config, &Telemetry::for_tests()).await.unwrap()
     }
 

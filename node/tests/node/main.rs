@@ -17,5 +17,6 @@ mod owners;
 mod ranks;
 mod resp;
 mod resync;
+mod sampled;
 mod tails;
 mod world;

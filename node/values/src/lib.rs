@@ -64,6 +64,12 @@ pub fn parts(part_bytes: u64) -> Contract {
     contract("parts", part_bytes, part_bytes)
 }
 
+/// Whether this is a contract of heads or of parts.
+#[must_use]
+pub fn is_of_values(contract: &Contract) -> bool {
+    matches!(contract.model_key.model.as_str(), "weft-resp-heads" | "weft-resp-parts")
+}
+
 /// The part size is in both layouts, so that nodes with different part sizes share no values.
 fn contract(kind: &str, part_bytes: u64, block_bytes: u64) -> Contract {
     let model_key = ModelKey {

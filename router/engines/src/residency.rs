@@ -154,6 +154,17 @@ impl Holdings {
     }
 }
 
+/// Whether the index has a block in the device memory of an endpoint. `None`: it lists only a sample of that memory, which
+/// the block is not in.
+pub fn is_on_device(residency: &dyn Residency, endpoint: &EndpointId, block: IndexKey) -> Option<bool> {
+    let lists = |key| {
+        let (matches, roster) = residency.lookup(&[key]);
+        Holdings::new(&matches, &roster, BlockSize::DEFAULT).device(endpoint) > 0
+    };
+    let is_listed = lists(block);
+    (is_listed || !lists(weft_index::Level::SAMPLED)).then_some(is_listed)
+}
+
 fn holder(roster: &Roster, holder: HolderId) -> Option<&HolderKey> {
     roster.holders.get(&holder).map(|grant| &grant.key)
 }

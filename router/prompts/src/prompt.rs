@@ -361,10 +361,9 @@ impl Prompts {
         self.sessions.as_ref()?.promise(stored, retentions, checkpoint)
     }
 
-    /// Whether the index has a block in the device memory of an endpoint.
-    pub fn is_on_device(&self, endpoint: &EndpointId, block: IndexKey) -> bool {
-        let (matches, roster) = self.residency.lookup(&[block]);
-        Holdings::new(&matches, &roster, BlockSize::DEFAULT).device(endpoint) > 0
+    /// Whether the index has a block in the device memory of an endpoint; `None`: it cannot tell.
+    pub fn is_on_device(&self, endpoint: &EndpointId, block: IndexKey) -> Option<bool> {
+        weft_engines::residency::is_on_device(&*self.residency, endpoint, block)
     }
 
     /// The prompt of a request, with how much of it is cached where, as far as the caller may use it.

@@ -10,6 +10,7 @@ use weft_types::{BlockHash, HitRule, HolderKey, NodeId, Tail, Tier};
 
 use crate::cluster::DEADLINE;
 use crate::prompt::Prefix;
+use crate::sampled::SampledTiers;
 
 /// Lookups at a time: 16, which hides round trips and leaves a member time for others.
 const LOOKUPS_MAX: usize = 16;
@@ -27,7 +28,8 @@ pub(crate) struct Checkpoints {
 impl Checkpoints {
     /// Looks up a prefix of an engine's first host.
     pub(crate) async fn look_up(client: &MetadataClient, prefix: &Prefix) -> anyhow::Result<Self> {
-        let found = client.lookup_as_of(&prefix.keys(), DEADLINE).await.context("cannot look the prompt up")?;
+        let sampled = SampledTiers::find(client).await?;
+        let found = sampled.look_up(&prefix.blocks).await?;
         let mut known = Self { found, rule: prefix.key.hit_rule(), tails: HashMap::new() };
         let blocks: Vec<_> = prefix.blocks.iter().enumerate().take(known.matched()).collect();
         for tail in known.rule.tails() {
@@ -35,6 +37,12 @@ impl Checkpoints {
                 let nodes = try_join_all(batch.iter().map(|(_, block)| nodes_with(client, block, tail))).await;
                 let keys = batch.iter().map(|(at, _)| (*at, tail.clone()));
                 known.tails.extend(keys.zip(nodes.context("cannot look the prompt's tails up")?));
+            }
+            let last_slots: Vec<_> = blocks.iter().map(|(_, block)| tail.last_slot(block)).collect();
+            for (node, answer) in sampled.ask(&last_slots).await {
+                for (at, _) in answer.iter().enumerate().filter(|(_, slot)| slot.is_held()) {
+                    known.tails.entry((at, tail.clone())).or_default().push(node.clone());
+                }
             }
         }
         Ok(known)

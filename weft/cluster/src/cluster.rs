@@ -45,8 +45,8 @@ pub(crate) struct ClusterArgs {
     #[arg(long, conflicts_with_all = ["metadata", "cert", "key", "ca"])]
     state: Option<PathBuf>,
     /// Fabric addresses of metadata members, instead of those of `weft up`. Environment variable: `WEFTADMIN_METADATA`.
-    #[arg(long, value_delimiter = ',', value_parser = member)]
-    metadata: Vec<SocketAddr>,
+    #[arg(long, value_delimiter = ',')]
+    metadata: Vec<Address>,
     /// Operator's certificate (`weft certs issue --role admin`), PEM. Environment variable: `WEFTADMIN_CERT`.
     #[arg(long)]
     cert: Option<PathBuf>,
@@ -203,10 +203,27 @@ impl ClusterArgs {
         self.environment.get(name).filter(|value| self.state.is_none() && !value.is_empty())
     }
 
+    /// The members whose names can be resolved; at least one.
     fn members(&self) -> Result<Vec<SocketAddr>, Fault> {
+        let given = self.given_members()?;
+        let mut members = Vec::new();
+        for address in &given {
+            match member(address) {
+                Some(addr) => members.push(addr),
+                None => eprintln!("cannot look up the name in '{}': leaving this member out", address.text()),
+            }
+        }
+        match members.is_empty() {
+            true => Err(Fault::Usage("no member's name can be resolved: check them, and that DNS answers".to_owned())),
+            false => Ok(members),
+        }
+    }
+
+    fn given_members(&self) -> Result<Vec<Address>, Fault> {
         match self.variable("WEFTADMIN_METADATA") {
             Some(members) if self.metadata.is_empty() => {
-                let members: Result<Vec<_>, _> = members.to_string_lossy().split(',').map(member).collect();
+                let members: Result<Vec<_>, AddressError> =
+                    members.to_string_lossy().split(',').map(str::parse).collect();
                 members.map_err(|error| Fault::Usage(format!("WEFTADMIN_METADATA: {error}")))
             }
             _ => Ok(self.metadata.clone()),
@@ -253,13 +270,12 @@ impl ClusterArgs {
     }
 }
 
-/// Resolves the address of a member. If a name has addresses of both families, the IPv4 address is taken if this host
+/// The address of a member. If a name has addresses of both families, the IPv4 address is taken if this host
 /// has a route to it: most groups listen on IPv4 alone, and those at `[::]` on both.
-fn member(text: &str) -> Result<SocketAddr, AddressError> {
-    let member: Address = text.parse()?;
-    let four = member.reached_from((Ipv4Addr::UNSPECIFIED, 0).into());
+fn member(member: &Address) -> Option<SocketAddr> {
+    let four = member.reached_from((Ipv4Addr::UNSPECIFIED, 0).into())?;
     let way = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| socket.connect(four));
-    Ok(if way.is_ok() { four } else { member.reached_from((Ipv6Addr::UNSPECIFIED, 0).into()) })
+    if way.is_ok() { Some(four) } else { member.reached_from((Ipv6Addr::UNSPECIFIED, 0).into()) }
 }
 
 /// Local address for a socket that reaches `peer`. If this host has IPv4 and IPv6, the socket reaches both: members may

@@ -10,6 +10,7 @@ mod finding;
 mod host;
 mod identity;
 mod routers;
+mod sampling;
 #[cfg(test)]
 mod stub_server;
 mod tiers;

@@ -19,6 +19,7 @@ mod pin;
 mod prompt;
 mod push;
 mod roles;
+mod sampled;
 mod status;
 mod tenant;
 

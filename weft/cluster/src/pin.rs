@@ -97,8 +97,8 @@ pub(crate) async fn pin(args: &PinArgs) -> anyhow::Result<()> {
             let tail_slots = prefixes.iter().map(|prefix| prefix.tails.len()).sum();
             let mut held = 0;
             for prefix in &prefixes {
-                let found = newest.lookup(&prefix.keys(), DEADLINE).await.context("cannot look the prompt up")?;
-                held += held_by_a_node(&found);
+                let found = crate::sampled::SampledTiers::find(&newest).await?.look_up(&prefix.blocks).await?.matches;
+                held += held_by_a_node(&found.into_iter().map(|found| (found.grant, found.blocks)).collect::<Vec<_>>());
             }
             let action = OperatorAction::GrantLease { tenant: tenant.clone(), prefix: keys, ttl: *ttl };
             let Operated::Leased { lease, .. } = cluster.operate(action).await? else {

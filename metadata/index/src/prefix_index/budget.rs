@@ -10,6 +10,7 @@
 use crate::atomic::Ordering;
 
 use super::PrefixIndex;
+use crate::Level;
 use crate::key::Key;
 use crate::sets::SetId;
 use crate::slab::{SEGMENT_SLOTS, STRETCH_SLOTS, Slot};
@@ -129,8 +130,8 @@ impl PrefixIndex {
         segment.set(at) != SetId::FREE
     }
 
-    /// Removes every block of a stretch except the one that was stored last. Returns `false` if there was none to
-    /// remove.
+    /// Removes every block of a stretch except the one that was stored last, and markers: all landmarks of their holders
+    /// depend on these. Returns `false` if there was none to remove.
     fn empty(&mut self, stretch: usize) -> bool {
         let before = self.len;
         for at in stretch * STRETCH_SLOTS..(stretch + 1) * STRETCH_SLOTS {
@@ -138,7 +139,7 @@ impl PrefixIndex {
             let (segment, at) = self.shared.slab.locate(slot);
             let key = self.shared.slab.key(segment, at);
             let set = segment.set(at);
-            if set != SetId::FREE && slot != self.last_slot {
+            if set != SetId::FREE && slot != self.last_slot && !Level::is_marker(&key.into()) {
                 self.evict(slot, set, key);
             }
         }

@@ -57,6 +57,12 @@ impl PrefixIndex {
         self.shared.retired.iter().map(|number| HolderId::new(u32::from(number)))
     }
 
+    /// Number of entries that retired holders still have.
+    #[must_use]
+    pub fn unswept(&self) -> u64 {
+        self.shared.retired.iter().map(|number| self.held_by(number)).sum()
+    }
+
     /// Partition at which the next sweep begins. Part of a snapshot.
     #[must_use]
     pub fn sweep_position(&self) -> u16 {

@@ -4,12 +4,12 @@ use weft_index::ReportAck;
 use weft_types::{HolderGrant, MemberId, Operated, methods};
 
 use super::{
-    AuditRequest, AuditResponse, BackupPiece, BackupRequest, ChangeMembersRequest, DigestsRequest, HolderDigests,
-    JoinRequest, Joined, KeepAliveRequest, LastCopiesRequest, LastCopiesResponse, LeasesRequest, LeasesResponse,
-    LeaveRequest, LookupRequest, LookupResponse, MembersChange, OperateRequest, PutEndpointRequest,
-    RemoveEndpointRequest, ReplaceRequest, Reply, ReportRequest, RevokedRequest, RevokedResponse, RosterRequest,
-    RosterResponse, StatusRequest, StatusResponse, TenantsRequest, TenantsResponse, TransferLeaderRequest, WatchItem,
-    WatchRequest,
+    AllowanceRequest, AuditRequest, AuditResponse, BackupPiece, BackupRequest, ChangeMembersRequest, DigestsRequest,
+    HolderDigests, JoinRequest, Joined, KeepAliveRequest, LastCopiesRequest, LastCopiesResponse, LeasesRequest,
+    LeasesResponse, LeaveRequest, LocateRequest, LocateResponse, LookupRequest, LookupResponse, MembersChange,
+    OperateRequest, PutEndpointRequest, RemoveEndpointRequest, ReplaceRequest, Reply, ReportRequest, RevokedRequest,
+    RevokedResponse, RosterRequest, RosterResponse, StatusRequest, StatusResponse, TenantsRequest, TenantsResponse,
+    TransferLeaderRequest, WatchItem, WatchRequest,
 };
 
 // Method numbers 20 to 49 belong to the metadata service.
@@ -37,6 +37,10 @@ methods! {
     /// Compares the blocks a holder has with those the directory lists for it. `None`: this grant of the holder is no
     /// longer current; join (or put the endpoint) again.
     pub Digests = 30, "digests": DigestsRequest => Reply<Option<HolderDigests>>;
+    /// Tells the leader how many blocks a node holds. Answered with how many of them it may list.
+    pub Allowance = 31, "allowance": AllowanceRequest => Reply<super::Allowance>;
+    /// Like [`Lookup`], for a node that fetches: also names the nodes that may have more than they list.
+    pub Locate = 32, "locate": LocateRequest => LocateResponse;
     /// Adds, removes or replaces a member of the Raft group.
     pub ChangeMembers = 40, "change_members": ChangeMembersRequest => Reply<MembersChange>;
     /// Transfers leadership. Answered with the new leader.

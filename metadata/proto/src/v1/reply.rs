@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use weft_index::ReportAck;
 use weft_types::{ContractConflict, HolderGrant, MemberId, Operated, control_message};
 
-use super::{HolderDigests, Joined, MembersChange};
+use super::{Allowance, HolderDigests, Joined, MembersChange};
 
 /// Answer of a method that only the leader can serve.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -33,4 +33,4 @@ control_message!(
     Reply<Vec<ReportAck>>,
     Reply<Option<HolderDigests>>
 );
-control_message!(Reply<MembersChange>, Reply<MemberId>);
+control_message!(Reply<MembersChange>, Reply<MemberId>, Reply<Allowance>);

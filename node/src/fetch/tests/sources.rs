@@ -20,7 +20,9 @@ impl Side {
         let owner = Owner::NOBODY;
         let deadline = Instant::now() + LONG;
         let landing = Landing { arena: &self.lease, flight: &Arc::new(flight), owner, deadline };
-        fetcher.run_flight(fetcher.remote.as_ref().unwrap(), landing, blocks, wanted, COMPUTING, Vec::new()).await;
+        fetcher
+            .run_flight(fetcher.remote.as_ref().unwrap(), landing, blocks, wanted, COMPUTING, Clues::default())
+            .await;
         self.lease.pin_leading(blocks).into_iter().map(|block| (block, Source::Peer)).collect()
     }
 }

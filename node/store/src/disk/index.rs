@@ -247,6 +247,11 @@ impl Index {
         }
     }
 
+    /// The contract of a block.
+    pub(super) fn contract_of(&self, block: &BlockHash) -> Option<Checksum> {
+        Some(self.contracts.0[usize::from(self.entry(self.find(block)?.place).contract)])
+    }
+
     /// Counts a read.
     pub(super) fn used(&mut self, found: &FoundOnDisk) {
         if self.is_current(found) {

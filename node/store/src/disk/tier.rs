@@ -541,6 +541,23 @@ impl DiskTier {
         self.index.lock().knows_contract(contract)
     }
 
+    /// Whether the tier has this block, under one of these contracts.
+    #[must_use]
+    pub fn is_of(&self, block: &BlockHash, contracts: &[Checksum]) -> bool {
+        self.index.lock().contract_of(block).is_some_and(|contract| contracts.contains(&contract))
+    }
+
+    /// Passes the blocks of these contracts to `each`, oldest first, but for those that come or go meanwhile.
+    pub fn for_each_of(&self, contracts: &[Checksum], each: &mut dyn FnMut(&BlockHash)) {
+        let segments = self.index.lock().written();
+        for segment in segments {
+            let records = self.index.lock().records(segment);
+            for record in records.iter().filter(|record| record.is_found && contracts.contains(&record.contract)) {
+                each(&record.block);
+            }
+        }
+    }
+
     /// Totals of the tier.
     #[must_use]
     pub fn held(&self) -> DiskHeld {

@@ -1,7 +1,11 @@
 //! Narrows what nodes hold of a prompt to what is usable, for model keys with tails.
+//!
+//! A tier that lists only a sample of its blocks lists hardly any tails. It is taken to have those at the end of its
+//! blocks, as it does if a conversation goes on.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
+use weft_index::Level;
 use weft_types::{BlockHash, BlockSize, HitRule, HolderKey, NodeId, Tail, Tier};
 
 use super::{Holdings, Residency, holder};
@@ -29,10 +33,19 @@ impl Holdings {
             bounds: HashMap::new(),
         };
         let loadable = holders.tokens(blocks.len());
+        let (matches, roster) = residency.lookup(&[Level::SAMPLED]);
+        let sampled: HashSet<_> = matches.iter().filter_map(|found| holder(&roster, found.holder)).collect();
         for ((node, tokens), tiers) in self.nodes.iter_mut().zip(&mut self.tiers) {
+            let assumed = |tier, tokens: u32| match sampled.contains(&HolderKey::Node { node: node.clone(), tier }) {
+                true => tokens.min(loadable),
+                false => 0,
+            };
+            let in_memory = assumed(Tier::Host, tiers.host_tokens);
+            let anywhere = in_memory.max(assumed(Tier::Disk, tiers.disk_tokens));
             self.without_tail.end = self.without_tail.end.max(loadable.min(*tokens));
-            *tokens = holders.usable(*tokens, |tails| tails.contains_key(node));
-            tiers.host_tokens = holders.usable(tiers.host_tokens, |tails| tails.get(node) == Some(&Tier::Host));
+            *tokens = holders.usable(*tokens, |tails| tails.contains_key(node)).max(anywhere);
+            tiers.host_tokens =
+                holders.usable(tiers.host_tokens, |tails| tails.get(node) == Some(&Tier::Host)).max(in_memory);
             tiers.disk_tokens = if tiers.host_tokens < *tokens { *tokens } else { tiers.disk_tokens.min(*tokens) };
             self.without_tail.start = self.without_tail.start.max(*tokens);
         }

@@ -154,7 +154,7 @@ impl Gateway {
         // of this prompt.
         if let Some(last) = prompt.last_block(served).filter(|_| is_guessed)
             && let Some(before) = served.endpoint.sent(last)
-            && self.prompts.is_on_device(&served.endpoint.id, before)
+            && self.prompts.is_on_device(&served.endpoint.id, before) == Some(true)
         {
             served.endpoint.note_reported();
         }

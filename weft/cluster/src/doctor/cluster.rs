@@ -73,6 +73,7 @@ async fn ask_all(cluster: &Cluster, engines: bool) -> Vec<Finding> {
             return findings;
         }
     };
+    findings.push(super::sampling::check(&reader(cluster, &answers)).await);
     let mut nodes = roster.nodes.values().collect();
     let others = pass_over("nodes", &mut nodes);
     findings.extend(of_nodes(cluster, &nodes).await);
@@ -166,8 +167,8 @@ fn of_room(status: &StatusResponse) -> Finding {
         _ => Finding::poor(
             of,
             format!("full: {seen}, {} refused since the group was formed", status.refused_blocks),
-            "raise `blocks_max` of every metadata member (`metadata.blocksMax` in the chart), and restart them one \
-             after another: until then, routers cannot find new blocks",
+            "upgrade all members and nodes, so that nodes list a sample, or raise `blocks_max` of every member \
+             (`metadata.blocksMax` in the chart): until then, routers cannot find new blocks",
         ),
     }
 }

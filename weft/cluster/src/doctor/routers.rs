@@ -39,6 +39,8 @@ struct RouterReport {
     unready: Option<String>,
     mismatches: f64,
     index_age: Duration,
+    /// Blocks for which its index had no room.
+    evicted: f64,
     /// Number of other routers whose requests in flight it knows.
     others: usize,
 }
@@ -47,6 +49,8 @@ struct RouterReport {
 const MISMATCHES: &str = "weft_router_token_mismatches_total ";
 /// Metric: seconds since the router last heard from the metadata group.
 const INDEX_AGE: &str = "weft_router_index_age_seconds ";
+/// Metric: blocks that were evicted from the index.
+const EVICTED: &str = "weft_follower_evicted_blocks_total ";
 /// Metric: other routers that answer this one.
 const OTHERS: &str = "weft_router_other_routers ";
 /// An older index is reported. 30 s is longer than an election or the change to another member takes.
@@ -122,7 +126,15 @@ fn of_answers(answers: &[(SocketAddr, RouterReport)]) -> [Finding; OF_ANSWERS.le
         (*index_age > INDEX_AGE_MAX)
             .then(|| format!("{router} has had no update from the metadata group for {} s", index_age.as_secs()))
     });
+    let full = reported(&|router, RouterReport { evicted, .. }| {
+        (*evicted > 0.0).then(|| format!("{router} has had no room for {evicted} blocks since its start"))
+    });
     let index = Finding::ok(of_index, "up to date").unless(
+        State::Poor,
+        &full,
+        "raise the routers' `index_bytes`, or lower the members' `blocks_max`: see docs/sizing.md",
+    );
+    let index = index.unless(
         State::Poor,
         &old,
         "does a firewall block UDP 7400 from the router to the members? Until this is fixed, requests are routed by an \
@@ -208,6 +220,7 @@ async fn ask(router: SocketAddr) -> anyhow::Result<RouterReport> {
         state,
         unready: (status != 200).then(|| ready.trim().to_owned()),
         mismatches: metric(MISMATCHES).unwrap_or_default(),
+        evicted: metric(EVICTED).unwrap_or_default(),
         index_age: Duration::try_from_secs_f64(metric(INDEX_AGE).unwrap_or_default()).unwrap_or_default(),
         others: metric(OTHERS).unwrap_or_default() as usize,
     })
