@@ -151,12 +151,17 @@ impl Bootstrap {
         // is an operator's decision.
         let mut join = self.join.as_ref();
         loop {
-            if !belongs || self.may_be_left_out() {
-                let finding = find(self.binding.disk(), &self.ask().await);
-                let expected = finding == Finding::Expected;
-                if let Some(join) = join.take_if(|_| self.leads() || expected || finding == Finding::Unknown)
-                    && !(self.leads() || expected && self.votes())
-                {
+            if !belongs || join.is_some() || self.may_be_left_out() {
+                let answers = self.ask().await;
+                let finding = find(self.binding.disk(), &answers);
+                let is_learner = finding == Finding::Expected && !self.votes();
+                // Only the leader's word counts: a member that was removed before this one still lists it.
+                let leader = self.raft.metrics().borrow().current_leader;
+                let of_leader = leader.and_then(|leader| *answers.get(&leader)?);
+                if self.leads() || self.votes() && of_leader.is_some_and(|one| one.yours == Some(self.binding.disk())) {
+                    join = None;
+                }
+                if let Some(join) = join.take_if(|_| is_learner || finding == Finding::Unknown) {
                     self.add_itself(join).await;
                     continue;
                 }

@@ -68,6 +68,27 @@ async fn a_member_that_an_operator_removes_stays_out_until_it_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn members_that_were_removed_together_come_back_though_one_still_lists_the_other() {
+    let mut cluster = Cluster::start(follow).await;
+    let admin = cluster.caller(Role::Admin, "operator");
+    let first = cluster.follower().await;
+    cluster.drain(first).await;
+    change(&admin, None, Some(first)).await;
+    let last = cluster.leader().await;
+    let second = 6 - first - last;
+    change(&admin, None, Some(second)).await;
+    cluster.drain(second).await;
+    cluster.drain(last).await;
+
+    // As when a StatefulSet grows again, and restarts its first pod.
+    cluster.run(first).await;
+    cluster.run(second).await;
+    cluster.wait_until_ready_says(first, "joining the group").await;
+    cluster.run(last).await;
+    until_voters(&cluster, &admin, &[1, 2, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_may_only_add_itself_and_only_if_the_group_follows_the_list() {
     let ask = async |cluster: &Cluster, caller: &str, remove: Option<u64>| {
         let member = cluster.caller(Role::Metadata, caller);
