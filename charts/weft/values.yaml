@@ -119,6 +119,10 @@ node:
   stateDir: /var/lib/weft
   # User ids whose engines may connect, besides root and the daemon's own user (65532), such as `[1000]`.
   allowUids: []
+  # SELinux label of the containers that write to the host's folders, such as `{type: spc_t}`. Default: that on OpenShift, and none elsewhere.
+  seLinuxOptions: {}
+  # Whether these containers are privileged, for hosts whose policy gives no others access to their folders.
+  privileged: false
   # Labels of the nodes, for operators, such as `{rack: r12}`.
   labels: {}
   # Further settings from docs/config.md, as strings, such as `{"fetch_deadline": 1s}`.

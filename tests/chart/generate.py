@@ -84,6 +84,7 @@ OVERRIDES = {
     "node.socketDir": {"type": "string", "pattern": "^/."},
     "node.stateDir": {"type": "string", "pattern": "^/."},
     "node.allowUids": {"type": "array", "items": {"type": "integer", "minimum": 1}},
+    "node.seLinuxOptions": TEXTS | {"propertyNames": {"enum": ["user", "role", "type", "level"]}},
     "node.labels": TEXTS,
     "node.settings": SETTINGS,
     "node.nodeSelector": {"type": ["object", "null"], "additionalProperties": {"type": "string"}},

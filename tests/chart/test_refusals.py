@@ -84,6 +84,9 @@ class ApiServer(http.server.BaseHTTPRequestHandler):
         }}},
     }
     without_volumes = running | {"spec": {"replicas": 1, "template": managed}}
+    single = running | {"spec": running["spec"] | {"replicas": 1}}
+    removing = running["metadata"]["annotations"] | {"weft/removes-members-on-rollback": "true"}
+    current = single | {"metadata": running["metadata"] | {"annotations": removing}}
     connection = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": running["metadata"] | {"name": "weft-connection"}, "data": {"cluster": "weft"}}
     kinds = {
         "v1": "ServiceAccount ConfigMap Secret Service Pod ResourceQuota", "apps/v1": "StatefulSet DaemonSet Deployment", "batch/v1": "Job",
@@ -108,6 +111,8 @@ class ApiServer(http.server.BaseHTTPRequestHandler):
         "/apis/apps/v1/namespaces/weft/statefulsets/weft-metadata": running,
         "/apis/apps/v1/namespaces/weft/statefulsets/weft-old-metadata": older,
         "/apis/apps/v1/namespaces/weft/statefulsets/weft-tried-metadata": without_volumes,
+        "/apis/apps/v1/namespaces/weft/statefulsets/weft-single-metadata": single,
+        "/apis/apps/v1/namespaces/weft/statefulsets/weft-current-metadata": current,
     }
 
     def do_GET(self):
@@ -156,8 +161,14 @@ def test_an_upgrade_removes_members_before_their_pods_stop(kubeconfig):
         assert done.returncode == 0, done.stderr
         jobs = [found for found in yaml.safe_load_all(done.stdout) if found and found["metadata"]["name"] == "weft-metadata-removal"]
         assert len(jobs) == removes
-    args = jobs and jobs[0]["spec"]["template"]["spec"]["containers"][0]["args"]
-    assert not removes or "--above=3" in args
+        assert not removes or "--above=3" in jobs[0]["spec"]["template"]["spec"]["containers"][0]["args"]
+
+
+@pytest.mark.parametrize(("running", "members", "refused"), [("single", 3, True), ("single", 1, False), ("current", 3, False)])
+def test_members_are_added_only_if_a_rollback_would_leave_a_majority(kubeconfig, running, members, refused):
+    done = upgrade(kubeconfig, f"fullnameOverride=weft-{running}", "tls.secretName=weft-ca", "metadata.persistence.size=1Ti",
+                   f"metadata.members={members}")
+    assert (done.returncode != 0, "upgrade with metadata.members=1 first" in done.stderr) == (refused, refused), done.stderr
 
 
 @pytest.mark.parametrize(("sets", "expected"), [

@@ -41,7 +41,7 @@ def test_pods_have_minimal_privileges(layout):
         assert spec["securityContext"]["runAsNonRoot"] and spec["securityContext"]["runAsUser"] == 65532, name
         assert spec["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}, name
         assert not {"hostNetwork", "hostPID", "hostIPC"} & set(spec), name
-        assert spec["automountServiceAccountToken"] is name.startswith("Job/"), name
+        assert spec["automountServiceAccountToken"] is (name.startswith("Job/") and name.endswith("-ca")), name
         for container in spec["containers"] + spec.get("initContainers", []):
             security = container["securityContext"]
             assert security["allowPrivilegeEscalation"] is False and security["readOnlyRootFilesystem"], name
@@ -51,6 +51,36 @@ def test_pods_have_minimal_privileges(layout):
                 assert security["runAsUser"] == 0 and security["capabilities"]["add"] == ["CHOWN", "FOWNER"]
             else:
                 assert "runAsUser" not in security and "add" not in security["capabilities"], name
+
+
+OPENSHIFT = "--api-versions=security.openshift.io/v1"
+
+
+@pytest.mark.parametrize(("args", "label", "privileged"), [
+    ([], None, False),
+    ([OPENSHIFT], {"type": "spc_t"}, False),
+    ([OPENSHIFT, "--set=node.seLinuxOptions.type=weft_t"], {"type": "weft_t"}, False),
+    ([OPENSHIFT, "--set=node.privileged=true"], None, True),
+])
+def test_only_containers_with_folders_of_the_host_get_access_to_them(args, label, privileged):
+    for name, spec in Objects(template(*args)).pods():
+        of_host = {volume["name"] for volume in spec.get("volumes", []) if "hostPath" in volume}
+        for container in spec["containers"] + spec.get("initContainers", []):
+            security = container["securityContext"]
+            mounts = any(mount["name"] in of_host for mount in container.get("volumeMounts", []))
+            found = security.get("seLinuxOptions"), security.get("privileged", False)
+            assert found == ((label, privileged) if mounts else (None, False)), name
+            # Kubernetes refuses a privileged container that may not escalate its privileges.
+            assert ("allowPrivilegeEscalation" in security) != found[1], name
+
+
+@pytest.mark.parametrize("members", [1, 3, 5])
+def test_every_revision_removes_further_members_before_a_rollback_to_it(members):
+    job = Objects(template(f"--set=metadata.members={members}"))["Job/weft-metadata-rollback"]
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-rollback"
+    addresses = ",".join(f"weft-metadata-{member}.weft.svc:7400" for member in range(1, 6))
+    args = job["spec"]["template"]["spec"]["containers"][0]["args"]
+    assert args[:5] == ["metadata", "remove", f"--above={members}", "--down-after=30s", f"--metadata={addresses}"]
 
 
 def test_settings_of_weft_do_not_come_from_service_variables(layout):
@@ -81,7 +111,7 @@ def test_no_pod_beside_those_of_metadata_names_the_secret_of_the_clusters_ca(lay
 def test_certificates_are_renewed_while_a_pod_runs(layout):
     for name, spec in layout.pods():
         issuing = [c for c in spec.get("initContainers", []) if "certificates" in c["name"]]
-        if name.startswith("Pod/") or not issuing:
+        if name.startswith(("Pod/", "Job/")) or not issuing:
             continue
         issue, renew = issuing
         assert "restartPolicy" not in issue and renew["restartPolicy"] == "Always", name

@@ -48,13 +48,17 @@ class Release:
                 print(subprocess.run(["kubectl", "-n", NAMESPACE, *about], capture_output=True, text=True).stdout, flush=True)
         clean()
 
-    def helm(self, command: str, image: str | None = None) -> None:
+    def helm(self, command: str, image: str | None = None, *flags: str) -> None:
         """Installs or upgrades the chart, and waits until all pods are ready."""
         repository, _, tag = (image or self.image).rpartition(":")
         with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
             json.dump(self.values | {"image": {"repository": repository, "tag": tag}}, file)
             file.flush()
-            run(HELM, command, NAME, ROOT / "charts/weft", "-n", NAMESPACE, "-f", file.name, "--wait", "--timeout=10m")
+            run(HELM, command, NAME, ROOT / "charts/weft", "-n", NAMESPACE, "-f", file.name, "--wait", "--timeout=10m", *flags)
+
+    def roll_back(self) -> None:
+        """Goes back to the revision before, and waits until all pods are ready."""
+        run(HELM, "rollback", NAME, "-n", NAMESPACE, "--wait", "--timeout=10m")
 
     def test(self) -> None:
         run(HELM, "test", NAME, "-n", NAMESPACE, "--logs")

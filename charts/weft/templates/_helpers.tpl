@@ -144,6 +144,27 @@ capabilities:
 {{- end -}}
 
 {{/*
+Of a container that writes to folders of the host. Takes the root, and capabilities to `add`. SELinux denies that to the usual type
+of containers, and Kubernetes does not relabel such folders. OpenShift always enforces SELinux.
+*/}}
+{{- define "weft.hostFolderSecurity" -}}
+{{- $security := include "weft.containerSecurity" .root | fromYaml -}}
+{{- with .add -}}
+{{- $_ := set $security.capabilities "add" . -}}
+{{- end -}}
+{{- $node := .root.Values.node -}}
+{{- if $node.privileged -}}
+{{- $security = dict "privileged" true "readOnlyRootFilesystem" true -}}
+{{- end -}}
+{{- if $node.seLinuxOptions -}}
+{{- $_ := set $security "seLinuxOptions" $node.seLinuxOptions -}}
+{{- else if and (not $node.privileged) (.root.Capabilities.APIVersions.Has "security.openshift.io/v1") -}}
+{{- $_ := set $security "seLinuxOptions" (dict "type" "spc_t") -}}
+{{- end -}}
+{{- toYaml $security -}}
+{{- end -}}
+
+{{/*
 Containers that issue the certificates of this pod from its CA: one before the pod's own container starts, and a sidecar that issues
 them anew when half of their time is over; processes take up new files by themselves. Nobody else mounts the CA's key. Takes the
 root, `of`: whose certificates, as `role/name`, the environment that these are made from, and `once` for a pod that ends by itself.

@@ -141,6 +141,9 @@
 {{- if and (gt (int $.Values.metadata.members) $running) (not (has "--set=follow_members=true" (index .spec.template.spec.containers 0).args)) }}
 {{- fail (printf "metadata.members goes from %d to %v, and members of the running release do not admit new ones by themselves: upgrade with metadata.members=%d first, then again with %v." $running $.Values.metadata.members $running $.Values.metadata.members) }}
 {{- end }}
+{{- if and (gt $running 0) (ge (int $.Values.metadata.members) (mul 2 $running)) (not (dig "metadata" "annotations" "weft/removes-members-on-rollback" "" .)) }}
+{{- fail (printf "metadata.members goes from %d to %v, and a rollback to the running revision would leave no majority, since its chart does not remove members then: upgrade with metadata.members=%d first, then again with %v." $running $.Values.metadata.members $running $.Values.metadata.members) }}
+{{- end }}
 {{- range .spec.template.spec.volumes }}
 {{- if and (eq .name "ca") (ne $.Values.tls.mode "existingSecret") }}
 {{- $secret := include "weft.caSecret" $ }}

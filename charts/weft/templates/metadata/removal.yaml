@@ -1,20 +1,28 @@
+{{- if .Values.metadata.enabled }}
 {{- $name := printf "%s-metadata" (include "weft.fullname" .) }}
 {{- $running := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | default dict) | int }}
-{{- if and .Values.metadata.enabled (lt (int .Values.metadata.members) $running) }}
+{{- /* A rollback runs the hooks of the revision that it goes back to, as they were rendered then: any number of members may run by now. */}}
+{{- $jobs := list (dict "name" "rollback" "hook" "pre-rollback" "members" 5) }}
+{{- if lt (int .Values.metadata.members) $running }}
+{{- $jobs = append $jobs (dict "name" "removal" "hook" "pre-upgrade" "members" $running) }}
+{{- end }}
 {{- $component := dict "root" . "component" "removal" }}
+{{- range $job := $jobs }}
 {{- $addresses := list }}
-{{- range $member := untilStep 1 (add1 $running | int) 1 }}
+{{- range $member := untilStep 1 (add1 $job.members | int) 1 }}
 {{- $addresses = append $addresses (include "weft.memberAddress" (dict "root" $ "member" $member)) }}
 {{- end }}
-# Removes the members from the group whose pods the upgrade stops. Otherwise the rest might be no majority.
+{{- with $ }}
+---
+# Removes the members from the group whose pods are about to be stopped. Otherwise the rest might be no majority.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-removal
+  name: {{ $name }}-{{ $job.name }}
   labels:
     {{- include "weft.labels" $component | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-upgrade
+    helm.sh/hook: {{ $job.hook }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 5
@@ -47,6 +55,10 @@ spec:
             - metadata
             - remove
             - --above={{ .Values.metadata.members }}
+            {{- if eq $job.hook "pre-rollback" }}
+            # A revision whose members do not start has to be rolled back, too.
+            - --down-after=30s
+            {{- end }}
             - --metadata={{ $addresses | join "," }}
             - --cert=/identity/admin-helm-upgrade.pem
             - --key=/identity/admin-helm-upgrade.key
@@ -60,4 +72,6 @@ spec:
             - {name: identity, mountPath: /identity, readOnly: true}
       volumes:
         {{- include "weft.identityVolumes" (dict "root" .) | nindent 8 }}
+{{- end }}
+{{- end }}
 {{- end }}

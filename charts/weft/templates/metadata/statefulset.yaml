@@ -7,6 +7,9 @@ metadata:
   name: {{ include "weft.fullname" $ }}-metadata
   labels:
     {{- include "weft.labels" $component | nindent 4 }}
+  annotations:
+    # A later upgrade may add members only if a rollback to this revision would remove them again.
+    weft/removes-members-on-rollback: "true"
 spec:
   serviceName: {{ include "weft.fullname" $ }}-metadata
   replicas: {{ .members }}
@@ -17,6 +20,8 @@ spec:
   minReadySeconds: 10
   updateStrategy:
     type: RollingUpdate
+    # Without it, Kubernetes 1.34 may replace a pod by one of the same old revision, again and again, when `replicas` has shrunk.
+    rollingUpdate: {partition: 0}
   {{- if .persistence.enabled }}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain

@@ -59,11 +59,7 @@ spec:
             runAsNonRoot: false
             runAsUser: 0
             runAsGroup: 0
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-              add: [CHOWN, FOWNER]
+            {{- include "weft.hostFolderSecurity" (dict "root" $ "add" (list "CHOWN" "FOWNER")) | nindent 12 }}
           resources:
             requests: {cpu: 10m, memory: 16Mi}
             limits: {memory: 64Mi}
@@ -104,7 +100,7 @@ spec:
             - {name: admin, containerPort: 7411, protocol: TCP}
           {{- include "weft.probes" "/ready" | nindent 10 }}
           securityContext:
-            {{- include "weft.containerSecurity" $ | nindent 12 }}
+            {{- include "weft.hostFolderSecurity" (dict "root" $) | nindent 12 }}
           # Pages of shared memory are charged to who touches them first, which is the daemon: it faults all of them in.
           resources:
             requests:

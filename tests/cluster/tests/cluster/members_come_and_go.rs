@@ -62,6 +62,22 @@ fn a_member_is_replaced_and_added_again_and_the_new_leader_is_removed() {
 }
 
 #[test]
+fn members_are_removed_for_a_rollback_while_one_is_down_and_a_group_that_is_down_does_not_prevent_it() {
+    let mut cluster = Cluster::start(&[]).unwrap();
+    let remove = ["metadata", "remove", "--above", "1", "--down-after", "1s"];
+    // If member 3 went first, member 1 would be no majority of the rest.
+    cluster.kill_and_wait("metadata-2").unwrap();
+    await_leader_after(&cluster, 2);
+    await_that("they are removed", || Ok(cluster.operator(&remove).ok())).unwrap();
+    cluster.kill_and_wait("metadata-3").unwrap();
+    await_that("one member is enough", || Ok(cluster.operator(&["tenant", "add", "acme"]).ok())).unwrap();
+    assert_eq!(ids(&cluster), [1]);
+
+    cluster.kill_and_wait("metadata-1").unwrap();
+    assert_eq!(cluster.operator(&remove).unwrap()["members"], serde_json::json!([]));
+}
+
+#[test]
 fn the_first_member_without_its_disk_says_how_to_bring_it_back() {
     let mut cluster = Cluster::start(&[]).unwrap();
     cluster.operator(&["tenant", "add", "acme"]).unwrap();

@@ -48,6 +48,9 @@ pub(crate) struct RemoveArgs {
     /// Remove all members with a higher id than this, one after another. There may be none.
     #[arg(long, value_name = "ID", value_parser = member, conflicts_with = "id")]
     above: Option<MemberId>,
+    /// With --above: if no member answers for this long, take the group to be down, and succeed without a change.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, requires = "above", conflicts_with = "id")]
+    down_after: Option<Duration>,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -164,14 +167,42 @@ pub(crate) async fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     let Some(above) = args.above else {
         return change(&args.change, None, args.id).await;
     };
-    let answers = args.change.operator.with(status::ask).await?;
+    let Some(answers) = unless_down(&args.change.operator, args.down_after).await? else {
+        args.change.operator.print(&json!({ "members": [] }), "the group is down: no member was removed");
+        return Ok(());
+    };
     let mut members = group(&answers)?.members.clone();
-    while let Some(highest) = members.iter().map(|member| member.id).filter(|id| *id > above).max() {
-        let removing = async |cluster: &Cluster| until_done(cluster, &args.change, None, Some(highest)).await;
+    // Silent members go first: the others may be no majority without one that answers.
+    let is_silent =
+        |id: &MemberId| !answers.iter().any(|(_, answer)| answer.as_ref().is_ok_and(|one| one.member == *id));
+    let order = |id: &MemberId| (is_silent(id), *id);
+    while let Some(next) = members.iter().map(|member| member.id).filter(|id| *id > above).max_by_key(order) {
+        let removing = async |cluster: &Cluster| until_done(cluster, &args.change, None, Some(next)).await;
         members = args.change.operator.with(removing).await?;
     }
     print_members(&args.change, &members);
     Ok(())
+}
+
+/// Asks the members for their status. `None` if no member of a group has answered for the time `down_after`.
+async fn unless_down(operator: &OperatorArgs, down_after: Option<Duration>) -> anyhow::Result<Option<StatusResults>> {
+    let Some(down_after) = down_after else { return operator.with(status::ask).await.map(Some) };
+    let begun = Instant::now();
+    loop {
+        let error = match operator.with(status::ask).await {
+            Ok(answers) => match group(&answers) {
+                Ok(_) => return Ok(Some(answers)),
+                Err(error) => error,
+            },
+            Err(error) if exit_code(&error) == exit::UNAVAILABLE => error,
+            Err(error) => return Err(error),
+        };
+        if begun.elapsed() >= down_after {
+            eprintln!("{error:#}");
+            return Ok(None);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
 /// Refuses a member that the group does not list. The group itself would report success, since a command may be
