@@ -34,7 +34,7 @@ TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
 # Folder in which `make verify` installs ruff and mypy, and the Python code that they check, from connectors/.
 LINTERS ?= target/linters
-LINTED = . ../tests/engines ../tests/llama-cpp ../tests/models ../tests/versions
+LINTED = . ../tests/dynamo ../tests/engines ../tests/llama-cpp ../tests/models ../tests/versions
 
 # Runs `make gpu` on a CPU, with a stand-in for the driver and a small model, once `versions-tools` is done.
 TEST_GPU = mkdir -p target/gpu/driver && ln -sf $(abspath $(BUILT))/debug/libweft_gpu_driver.so target/gpu/driver/libcuda.so.1 && \
@@ -72,7 +72,7 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 	$$sudo apt-get update -qq && \
 	$$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1) >/dev/null )
 
-.PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools crates versions-tools kubernetes containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
+.PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools crates versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -112,6 +112,11 @@ versions: setup ## test the connector with the classes of versions of vLLM, with
 	@$(MAKE) --no-print-directory versions-tools
 	$(WEFT_FOR_TESTS) --lib
 	$(TEST_VERSIONS)
+
+dynamo: setup versions-tools fault-tools ## run NVIDIA Dynamo with real vLLM workers on two nodes, also with prefill and decode over NIXL (installs them into target/dynamo)
+	tests/dynamo/install.sh $(ENGINES)/venv target/dynamo/venv
+	$(WEFT_FOR_TESTS) --lib
+	tests/dynamo/run.sh $(abspath target/dynamo $(BUILT)/debug) $(ARGS)
 
 gpu: setup $(if $(PROGRAMS)$(STAND_IN),,release) ## try weft's copies, and a model of real size, on this machine's GPU in eight minutes (needs PyTorch; PYTHON=…; PROGRAMS=folder of built ones; STAND_IN=1 needs no GPU)
 ifdef STAND_IN
@@ -165,14 +170,14 @@ chart: setup chart-tools ## test the Helm chart: rendering, Kubernetes schemas, 
 	$(WEFT_FOR_TESTS)
 	WEFT=$(BUILT)/debug/weft target/chart/venv/bin/pytest -q -p no:cacheprovider tests/chart
 
-kubernetes: setup chart-tools ## install the chart on a real Kubernetes of three hosts on this machine, and restart, upgrade and drain it under load (needs root, docker and the Kubernetes binaries; PROGRAMS=folder)
+kubernetes: setup chart-tools ## install the chart on a real Kubernetes of three hosts on this machine, and restart, upgrade, roll back and drain it under load (needs root, docker and the Kubernetes binaries; PROGRAMS=folder)
 	@docker info >/dev/null 2>&1 || { echo "needs a docker that answers: apt-get install docker.io iptables, then run dockerd"; exit 1; }
 	@[ -e /usr/lib/cni/bridge ] || [ -e /opt/cni/bin/bridge ] || $(call install,containernetworking-plugins)
 	$(WEFT_FOR_TESTS)
 	$(IMAGE_FOR_TESTS)
 	printf 'FROM weft:dev\nENV PROTOCOL_OF_WEFT=3\n' | DOCKER_BUILDKIT=0 docker build -q -t weft:next -
 	tests/kubernetes/up.py $(if $(PROGRAMS),--programs $(PROGRAMS)) --image weft:dev --image weft:next \
-		sh -c 'for test in alone rolling drain; do tests/kubernetes/$$test.py || exit 1; done'
+		sh -c 'for test in alone rolling rollback drain; do tests/kubernetes/$$test.py || exit 1; done'
 
 containers: setup ## run the compose file and the systemd units in docker, and restart their processes under load (needs root and docker)
 	@docker info >/dev/null 2>&1 || { echo "needs a docker that answers: apt-get install docker.io iptables, then run dockerd"; exit 1; }
@@ -314,7 +319,7 @@ chart-tools:
 		python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv); \
 	test -z "$$missing" || $(call install,$$missing) || true
 	@tests/chart/tools.sh target/chart || { \
-		echo "The chart's tools are missing. They take npm, Python with venv (apt-get install npm python3-venv), and packages from npm's registry and PyPI."; \
+		echo "The chart's tools are missing. They take npm, Python with venv (apt-get install npm python3-venv), packages from npm's registry and PyPI, and Helm 4 in PATH or from conda-forge."; \
 		exit 1; }
 
 # rustc needs a C linker, and two dependencies (ring, zstd) compile C.

@@ -183,6 +183,24 @@ class Client:
     def close(self) -> None:
         """Detach: the endpoint leaves the cluster. Afterwards every load is a miss."""
 
+class TierFeed:
+    """What the node's tiers store and evict, for the KV events of a client's engine. Only ``take`` waits."""
+
+    def __new__(cls, client: Client) -> TierFeed: ...
+    def follow(self, scope: bytes | None) -> None:
+        """Follow the blocks that engines of a scope, a digest of 32 bytes, describe; or none. Earlier blocks are removed."""
+    def undescribed(self, blocks: Iterable[bytes]) -> list[int]:
+        """Return the positions of those of ``blocks`` that need a description."""
+    def describe(self, block: bytes, parent: bytes | None, position: int, content: bytes) -> None:
+        """Describe a block that the node has, or is about to get. ``position``: number of blocks before it."""
+    def repeat(self) -> None:
+        """Have all blocks removed and stored again."""
+    def take(self, most: int) -> list[tuple[bool, str, bytes, bytes | None, bytes]]:
+        """Take the next events, after asking the node if none is left. Only one thread may call this.
+
+        Each has whether the block was stored or removed, the tier (``host`` or ``disk``), the block, its parent and its content.
+        """
+
 class ValueClient:
     """Values by key, shared with the node's Redis port: a native client for LMCache's server.
 

@@ -45,6 +45,8 @@ class Settings:
     """Store windows only where prompts end and branch, also for models of which earlier releases have stored all pages."""
     verify_share: float = 0.005
     """Tokens that are computed and compared with stored ones, for each loaded token. 0: none; 1: every hit."""
+    publish_tiers: bool = True
+    """If vLLM publishes KV events, add some for the blocks in the node's memory and on its disk."""
 
     def __post_init__(self) -> None:
         if not isinstance(self.verify_share, int | float) or not 0 <= self.verify_share <= 1:

@@ -39,6 +39,7 @@ use crate::attached_engines::AttachedEngines;
 use crate::boot::Boot;
 use crate::collectors::{Failures, Holdings, LimitsReached};
 use crate::config::Config;
+use crate::descriptions::Descriptions;
 use crate::disk;
 use crate::events::{self, Events};
 use crate::fetch::{FetchTimeouts, Fetcher};
@@ -161,6 +162,7 @@ impl Node {
         let resp = open_resp(&basis, &tiers, fetcher.as_ref(), clustered.as_ref()).await?;
         let is_restart = boot.incarnation > Incarnation::new(1);
         let shared = Arc::new(Shared {
+            descriptions: Descriptions::start(tiers.clone(), &tasks),
             node: config.name,
             incarnation: boot.incarnation,
             returned_by: Instant::now() + if is_restart { RETURN_WITHIN } else { Duration::ZERO },

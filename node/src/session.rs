@@ -30,6 +30,7 @@ use weft_types::{EndpointId, Incarnation, NodeId};
 pub(crate) use self::refusals::Refusals;
 use self::requests::Engine;
 use crate::attached_engines::AttachedEngines;
+use crate::descriptions::Descriptions;
 use crate::events::Events;
 use crate::fetch::Fetcher;
 use crate::heirs::Heirs;
@@ -69,6 +70,7 @@ pub(crate) struct Shared {
     pub(crate) heirs: Arc<Heirs>,
     pub(crate) refusals: Refusals,
     pub(crate) events: Events,
+    pub(crate) descriptions: Arc<Descriptions>,
     pub(crate) metrics: Metrics,
     /// Cancelled when the node begins to drain: stores are refused from then on.
     pub(crate) draining: CancellationToken,

@@ -19,15 +19,15 @@ class Fixture(unittest.TestCase):
         self.node = Node(self.folder / "node")
         self.addCleanup(self.node.stop)
 
-    def engine(self, name: str, window: int = 0, **settings) -> Engine:
-        """Start an engine with weft's connector."""
-        engine = self.start(self.node.engine(name, **settings), window)
+    def engine(self, name: str, window: int = 0, vllm: dict | None = None, **settings) -> Engine:
+        """Start an engine with weft's connector. ``vllm``: further settings of vLLM."""
+        engine = self.start(self.node.engine(name, **settings), window, **vllm or {})
         halves = engine.core.scheduler.connector, engine.worker.connector.kv_connector
         await_that("both halves are attached", lambda: all(half.attached for half in halves))
         return engine
 
-    def start(self, transfer: dict, window: int = 0) -> Engine:
-        engine = Engine(self.model, transfer, window)
+    def start(self, transfer: dict, window: int = 0, **vllm) -> Engine:
+        engine = Engine(self.model, transfer, window, **vllm)
         self.addCleanup(engine.stop)
         return engine
 

@@ -36,9 +36,12 @@ class Node:
             "socket": self.socket,
             "state_dir": folder / "state",
         }
-        args = [arg for name, value in settings.items() for arg in ("--set", f'{name}="{value}"')]
+        self._args = [arg for name, value in settings.items() for arg in ("--set", f'{name}="{value}"')]
+        self.start()
+
+    def start(self) -> None:
         with self.log.open("w") as log:
-            self.process = subprocess.Popen([os.environ["WEFT"], "node", *args], stdout=log, stderr=log)
+            self.process = subprocess.Popen([os.environ["WEFT"], "node", *self._args], stdout=log, stderr=log)
         self.admin = await_that("the node serves", lambda: re.search(r"admin=(\S+)", self.log.read_text()))[1]
 
     def settings(self, name: str) -> dict:

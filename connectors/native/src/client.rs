@@ -291,8 +291,13 @@ impl Client {
 impl Client {
     /// The client, if it is attached and not closed.
     pub(crate) fn if_attached(&self) -> Option<AttachedClient> {
+        self.if_ever_attached().filter(|client| client.is_attached())
+    }
+
+    /// The client, if it has been attached and is not closed.
+    pub(crate) fn if_ever_attached(&self) -> Option<AttachedClient> {
         let threads = self.threads.lock().clone()?;
-        let client = self.attachment.client().filter(|client| client.is_attached())?;
+        let client = self.attachment.client()?;
         Some(AttachedClient { client: client.of(self.owner), handle: self.handle.clone(), _threads: threads })
     }
 
@@ -332,7 +337,7 @@ impl Client {
 
 impl AttachedClient {
     /// Waits for the client's work in the calling thread.
-    fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
+    pub(crate) fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
         self.handle.block_on(work)
     }
 }

@@ -4,6 +4,7 @@
 //!   Client ──► Lookup   pins a prefix at the node, in the background, to be copied when the engine has room for it
 //!          ──► store    rows of a buffer become blocks
 //!   GpuCopier           the same, between the node's memory and an engine's cache on a GPU, without a buffer between
+//!   TierFeed            what the node stores and evicts, for an engine's KV-cache events
 //!   ValueClient         values by key, as a node's Redis port has them
 //!   BlockHasher         weft block hash v1, of tokens, or of what an engine names its blocks
 //! ```
@@ -27,6 +28,7 @@ mod identity;
 mod lookup;
 mod off;
 mod pieces;
+mod tier_feed;
 mod values;
 
 use pyo3::prelude::*;
@@ -50,6 +52,8 @@ mod _native {
     use crate::identity::Identity;
     #[pymodule_export]
     use crate::lookup::Lookup;
+    #[pymodule_export]
+    use crate::tier_feed::TierFeed;
     #[pymodule_export]
     use crate::values::ValueClient;
 

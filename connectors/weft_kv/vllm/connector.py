@@ -145,7 +145,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
 
     @hook(tuple)
     def take_events(self) -> Iterable[KVCacheEvent]:
-        """Return no events: vLLM has its own. It calls this when a step has ended."""
+        """Return no events: ``TierEvents`` publishes without waiting for a step. vLLM calls this when one has ended."""
         if self._scheduler is not None:
             self._scheduler.step_ended()
         return ()

@@ -124,6 +124,12 @@ class Origins:
         """Return the hasher of an origin that holds; ``None`` until the node has answered."""
         return self._weights.revision.hasher(self.client, self._contract, origin.adapter, salt)
 
+    def present_hasher(self) -> BlockHasher | None:
+        """Return the hasher of plain prompts under the last known weights; ``None`` if the engine would load no such block."""
+        if self._weights.is_cleared or not self.verifier.trusts(None):
+            return None
+        return self._weights.revision.hasher(self.client, self._contract)
+
     def holds(self, request: Request, origin: Origin) -> bool:
         """Whether the engine computes a request from this origin, as far as is known."""
         lora = request.lora_request

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from weft_kv.vllm.orders import SaveOrder
     from weft_kv.vllm.origins import Origin, Origins
     from weft_kv.vllm.plan import Plan
+    from weft_kv.vllm.tier_events import TierEvents
 
 EARLY_LOOKUPS_MAX = 64
 """Maximum number of early lookups, before the scheduler asks: a long queue should not pin all of the node's memory."""
@@ -75,6 +76,8 @@ class _Tracked:
     """Whether all of its KV in the engine is of its origin. Else none is saved."""
     running: bool = False
     """Whether the engine is computing the request."""
+    described: int = 0
+    """Leading blocks that were described for KV events."""
 
     def release_lookup(self) -> None:
         """Unpin the blocks that were looked up."""
@@ -87,7 +90,16 @@ class SchedulerHalf:
     """The part of the connector in vLLM's scheduler: one for each engine."""
 
     def __init__(
-        self, origins: Origins, plan: Plan, cache: KVCacheManager, settings: Settings, *, may_load: bool, lookahead: int = 0
+        self,
+        origins: Origins,
+        plan: Plan,
+        cache: KVCacheManager,
+        settings: Settings,
+        *,
+        may_load: bool,
+        lookahead: int = 0,
+        events: TierEvents | None = None,
+        is_one_of_several: bool = False,
     ) -> None:
         self.client = origins.client
         self.origins = origins
@@ -97,6 +109,9 @@ class SchedulerHalf:
         self._settings = settings
         self._may_load = may_load
         self._lookahead = lookahead
+        self._events = events
+        self._is_one_of_several = is_one_of_several
+        """Whether the engine has other connectors, such as one that transfers KV from prefill to decode."""
         self._requests: dict[str, _Tracked] = {}
         self._bypassing: set[str] = set()
         """Requests without an origin."""
@@ -108,6 +123,9 @@ class SchedulerHalf:
 
     def on_new_request(self, request: Request) -> None:
         """A request arrives."""
+        # NIXL's connector may shorten such a prompt when its turn comes.
+        if self._is_one_of_several and request.kv_transfer_params:
+            return
         tracked = self._track(request) if self.origins.is_at_hand(request) else None
         if tracked is not None and sum(one.pending is not None for one in self._requests.values()) < EARLY_LOOKUPS_MAX:
             self._begin_lookup(tracked)
@@ -120,7 +138,7 @@ class SchedulerHalf:
         tracked.local = local
         # vLLM asks again only after a failed load. Another might fail too, and so on.
         has_failed = tracked.load_preemptions == request.num_preemptions
-        if has_failed or not may_load(request) or self._prefix(tracked) is None:
+        if has_failed or not may_load(request) or self._is_prefilled(request) or self._prefix(tracked) is None:
             tracked.release_lookup()
             return 0
         if tracked.pending is None:
@@ -178,6 +196,8 @@ class SchedulerHalf:
         if self._off or not step.num_scheduled_tokens:
             return []
         self.origins.step_begins(step.num_scheduled_tokens)
+        if self._events is not None:
+            self._events.step_begins()
         computed = {new.req_id: new.num_computed_tokens for new in step.scheduled_new_reqs}
         cached = step.scheduled_cached_reqs
         computed |= dict(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
@@ -189,6 +209,9 @@ class SchedulerHalf:
             if tracked.is_pure and (prefix := self._prefix(tracked)) is not None:
                 tokens = range(computed[request_id], computed[request_id] + scheduled)
                 saves += self._saves.orders(step, prefix, tracked.progress, tokens, tracked.origin.scope)
+                if self._events is not None and tracked.progress.saved > tracked.described:
+                    self._events.describe(prefix, range(tracked.described, tracked.progress.saved))
+                tracked.described = tracked.progress.saved
         return saves
 
     def finished(self, request: Request) -> None:
@@ -207,6 +230,8 @@ class SchedulerHalf:
     def turn_off(self) -> None:
         """Order no more loads and saves. Open orders are finished."""
         self._off = True
+        if self._events is not None:
+            self._events.turn_off()
         for tracked in self._requests.values():
             tracked.release_lookup()
 
@@ -214,12 +239,18 @@ class SchedulerHalf:
         """Turn off, and leave the cluster."""
         self.turn_off()
         self._requests.clear()
+        if self._events is not None:
+            self._events.close()
         self.client.close()
 
     @property
     def _computes(self) -> bool:
         """Whether the engine is computing a request."""
         return any(tracked.running for tracked in self._requests.values())
+
+    def _is_prefilled(self, request: Request) -> bool:
+        """Whether another connector gets the whole prompt from a prefill engine. vLLM takes the first hit, even a short one."""
+        return self._is_one_of_several and bool((request.kv_transfer_params or {}).get("do_remote_prefill"))
 
     def _track(self, request: Request) -> _Tracked | None:
         """Return the state of a request that has no KV yet. It begins anew if its origin has changed while it waited."""

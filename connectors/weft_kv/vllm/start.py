@@ -31,6 +31,7 @@ from weft_kv.vllm.origins import Origins
 from weft_kv.vllm.pages import Pages
 from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.scheduler import SchedulerHalf
+from weft_kv.vllm.tier_events import TierEvents
 from weft_kv.vllm.worker import WorkerHalf
 
 logger = logging.getLogger("vllm.weft")
@@ -57,7 +58,9 @@ def engine(config: VllmConfig, cache: KVCacheManager) -> SchedulerHalf:
     settings, core, data_rank = _settings(config), Core(), data_rank_of(config)
     plan, contracts = derive(config, groups_of(cache), core.on_ranks(describe_cache), settings)
     contract = Contract(**contracts[host_of(config, settings)])
-    policy = config.kv_transfer_config.kv_load_failure_policy
+    # Among several connectors, each has a configuration of its own. vLLM takes the policy from the outermost.
+    outermost = core.config.kv_transfer_config
+    policy = outermost.kv_load_failure_policy
     if policy != "recompute":
         message = "weft only saves: with kv_load_failure_policy '%s', a failed load would fail its request; set 'recompute'"
         logger.warning(message, policy)
@@ -68,8 +71,17 @@ def engine(config: VllmConfig, cache: KVCacheManager) -> SchedulerHalf:
         core.on_ranks(detach_rank)
         raise
     logger.info("weft: endpoint %s at %s, %r", endpoint_of(settings, data_rank), settings.socket, contract)
-    lookahead = config.num_prefill_lookahead_tokens
-    return SchedulerHalf(origins, plan, cache, settings, may_load=policy == "recompute", lookahead=lookahead)
+    may_load = policy == "recompute"
+    return SchedulerHalf(
+        origins,
+        plan,
+        cache,
+        settings,
+        may_load=may_load,
+        lookahead=config.num_prefill_lookahead_tokens,
+        events=TierEvents.of(core, cache, plan, origins, settings) if may_load else None,
+        is_one_of_several=outermost.kv_connector != config.kv_transfer_config.kv_connector,
+    )
 
 
 def describe_cache(worker: Any) -> RankCache:

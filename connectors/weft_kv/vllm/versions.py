@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from vllm.v1.kv_cache_interface import AttentionSpec, KVCacheSpec
     from vllm.v1.request import Request
 
-TESTED: Final = ("0.32.0", "0.33.0", "0.34.0", "0.35.0", "0.36.0")
+TESTED: Final = ("0.31.0", "0.32.0", "0.33.0", "0.34.0", "0.35.0", "0.36.0")
 """Versions of vLLM that the tests run with. Others may work, too."""
 
 
@@ -52,10 +52,15 @@ def layer_specs(worker: Any) -> dict[str, KVCacheSpec]:  # noqa: ANN401 - vLLM h
 
 
 def kernel_tokens(layer: Any, name: str, spec: KVCacheSpec) -> int:  # noqa: ANN401 - vLLM has no types here
-    """Return the tokens of the blocks into which a layer's kernel splits its pages. In 0.36, that may depend on its name."""
+    """Return the tokens of the blocks into which a layer's kernel splits its pages.
+
+    From 0.32 on, that may depend on its specification, and in 0.36 on its name.
+    """
     select = importlib.import_module("vllm.v1.worker.utils").select_common_block_size
-    names = {"layer_names": [[name]]} if "layer_names" in inspect.signature(select).parameters else {}
-    return int(select(spec.block_size, [layer.get_attn_backend()], [spec], **names))
+    parameters = inspect.signature(select).parameters
+    specs = [[spec]] if len(parameters) > 2 else []  # noqa: PLR2004 - the size and the backends
+    names = {"layer_names": [[name]]} if "layer_names" in parameters else {}
+    return int(select(spec.block_size, [layer.get_attn_backend()], *specs, **names))
 
 
 def materialize(job: Any) -> bool:  # noqa: ANN401 - a class of some versions
@@ -72,6 +77,25 @@ def may_load(request: Request) -> bool:
     """Whether a request may use KV cache from outside the engine. Until 0.33, vLLM has one setting for all caches."""
     name = "skip_reading_external_kv" if hasattr(request, "skip_reading_external_kv") else "skip_reading_prefix_cache"
     return not getattr(request, name)
+
+
+def hash_lookahead(pool: Any) -> int:  # noqa: ANN401 - vLLM has no types here
+    """Return how many tokens after a block its hash covers: none before 0.33."""
+    return int(getattr(pool, "num_hash_lookahead_tokens", 0))
+
+
+def event_keys(request: Request, ends: list[int], tokens: int, lookahead: int) -> list[Any]:
+    """Return the extra keys in the event for consecutive blocks of so many tokens, which end at these positions."""
+    utils = importlib.import_module("vllm.v1.core.kv_cache_utils")
+    keys, feature = [], 0
+    for end in ends:
+        if lookahead:
+            found, feature = utils.generate_lookahead_block_hash_extra_keys(request, end - tokens, end, end + lookahead, feature)
+        else:
+            found, feature = utils.generate_block_hash_extra_keys(request, end - tokens, end, feature)
+        keys.append(found)
+    published: list[Any] = utils.to_event_extra_keys(keys)
+    return published
 
 
 def lookup_manager() -> type:

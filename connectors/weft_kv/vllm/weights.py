@@ -68,6 +68,11 @@ class Weights:
         """Whether ``revision`` names the weights that the engine has now."""
         return not self._is_suspect and (self._whole != UNREAD or self._is_named)
 
+    @property
+    def is_cleared(self) -> bool:
+        """Whether the blocks of ``revision`` are to be forgotten."""
+        return self._is_cleared
+
     def called(self, method: str) -> None:
         """A method is called in the ranks."""
         if method not in READING_CALLS and method not in ADAPTER_CALLS:

@@ -10,6 +10,7 @@
 //! | [`Commit`] | [`Committed`] |
 //! | [`Load`] | [`Loaded`] |
 //! | [`Load`] as [`Kind::LoadUsable`] | [`LoadedUsable`] |
+//! | [`Describe`] | [`Described`] |
 //! | [`Release`], [`Touch`], [`DeviceChanged`], [`Replace`], [`Prefill`], [`Revise`], [`Counts`], [`Mismatch`] | none |
 //! | [`Identify`] | [`Identified`], without a call number |
 //! | [`Off`] | [`ServingQuery`], which the engine may answer with [`Serving`] |
@@ -22,14 +23,15 @@ use serde::{Deserialize, Serialize};
 use weft_types::codec::{self, DecodeError};
 use weft_types::{BlockHash, Checksum, Contract, EndpointId, Incarnation, NodeId, Owner};
 
-use crate::{Frame, Geometry, Identity, SlotIndex, hashes};
+use crate::{Describe, Described, Frame, Geometry, Identity, SlotIndex, hashes};
 
 /// Version of the engine socket's protocol. A release that adds a message, or appends a field to one
 /// ([`codec::appended`]), increments it, and uses the addition only with peers that understand it: an engine's hello
 /// has the oldest version that the engine can work with, and the node's welcome the newest that the node understands.
 ///
-/// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`], [`ServingQuery`] and [`Kind::LoadUsable`].
-pub const VERSION: u16 = 3;
+/// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`], [`ServingQuery`] and [`Kind::LoadUsable`]; 4 adds
+/// [`Describe`].
+pub const VERSION: u16 = 4;
 
 /// Oldest version that engines of this release can work with.
 pub const OLDEST: u16 = 1;
@@ -96,6 +98,10 @@ pub enum Kind {
     LoadUsable = 26,
     /// The longest usable prefix, pinned with its tails.
     LoadedUsable = 27,
+    /// Describes blocks, and asks which described blocks the node has.
+    Describe = 28,
+    /// Changes of the described blocks that the node has.
+    Described = 29,
 }
 
 /// ID of an attachment, composed of the daemon's boot counter and a count. It is never reused.
@@ -479,6 +485,7 @@ messages! {
         Mismatch: Mismatch,
         Serving: Serving,
         LoadUsable: Load,
+        Describe: Describe,
     }
 }
 
@@ -495,5 +502,6 @@ messages! {
         Identified: Identified,
         ServingQuery: ServingQuery,
         LoadedUsable: LoadedUsable,
+        Described: Described,
     }
 }

@@ -3,10 +3,10 @@
 #![expect(clippy::unwrap_used, reason = "a helper of tests that cannot go on fails the test")]
 
 use weft_attach::{
-    AttachmentId, Commit, CommitSlot, Committed, Counts, Detach, DeviceChanged, Draining, Geometry, Hello, Identified,
-    Identify, Identity, Join, Load, Loaded, LoadedSlot, LoadedUsable, Mismatch, Off, Prefill, Refused, Release,
-    Replace, Reserve, Reserved, ReservedBlock, Revise, Serving, ServingQuery, SlotIndex, SlotRef, Source, ToEngine,
-    ToNode, Touch, UnidentifiedReason, Welcome,
+    AttachmentId, Commit, CommitSlot, Committed, Counts, Describe, Described, DescribedRow, Description, Detach,
+    DeviceChanged, Draining, Geometry, Hello, Identified, Identify, Identity, InTiers, Join, Load, Loaded, LoadedSlot,
+    LoadedUsable, Mismatch, Off, Prefill, Refused, Release, Replace, Reserve, Reserved, ReservedBlock, Revise, Serving,
+    ServingQuery, SlotIndex, SlotRef, Source, ToEngine, ToNode, Touch, UnidentifiedReason, Welcome,
 };
 use weft_types::{BlockHash, Checksum, Contract, Incarnation, ModelKey, Owner, Part};
 
@@ -206,6 +206,19 @@ fn a_usable_prefix() {
 }
 
 #[test]
+fn descriptions() {
+    let content = b"ab".as_slice().into();
+    let description = Description { block: hash(0x11), parent: Some(hash(0x22)), position: 3, content };
+    let golden = format!("{} 01 {} 03 02 6162", "11".repeat(32), "22".repeat(32));
+    let describe = Describe { scope: [0x33; 32], after: 9, blocks: vec![description.clone()] };
+    to_node(&ToNode::Describe(describe), 28, &format!("{} 09 01 {golden} -- scope, after, one block", "33".repeat(32)));
+    let block = Some((description, InTiers { host: false, disk: true }));
+    let rows = vec![DescribedRow { row: 5, block }, DescribedRow { row: 6, block: None }];
+    let described = ToEngine::Described(Described { rows, version: 10, is_complete: true });
+    to_engine(&described, 29, &format!("02  05 01 {golden} 00 01  06 00  0a 01 -- two rows, version, complete"));
+}
+
+#[test]
 fn an_unknown_kind_is_told_apart_from_invalid_bytes() {
     assert!(ToNode::decode(999, &[]).unwrap().is_none());
     assert!(ToEngine::decode(4, &[]).unwrap().is_none(), "an engine expects no Reserve");
@@ -219,7 +232,7 @@ fn an_unknown_kind_is_told_apart_from_invalid_bytes() {
 
 proptest::proptest! {
     #[test]
-    fn invalid_bytes_never_panic(kind in 0u16..28, bytes: Vec<u8>) {
+    fn invalid_bytes_never_panic(kind in 0u16..30, bytes: Vec<u8>) {
         let _ = ToNode::decode(kind, &bytes);
         let _ = ToEngine::decode(kind, &bytes);
     }

@@ -226,7 +226,12 @@ impl NodeClient {
         *self.state.memory.lock() = None;
     }
 
+    /// The connection to the daemon, even while calls are paused.
+    pub(crate) fn link(&self) -> Option<Arc<Link>> {
+        self.link.load_full().filter(|link| !link.closed().is_cancelled())
+    }
+
     fn live(&self) -> Option<Arc<Link>> {
-        self.link.load_full().filter(|link| !link.closed().is_cancelled() && !link.is_paused())
+        self.link().filter(|link| !link.is_paused())
     }
 }

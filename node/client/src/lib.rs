@@ -32,6 +32,7 @@ mod revision;
 mod silence;
 mod store;
 mod supervisor;
+mod tier_feed;
 
 pub use client::{AttachConfig, NodeClient};
 pub use error::AttachError;
@@ -39,4 +40,5 @@ pub use identity::IdentityReport;
 pub use loaded::{LoadedBlock, LoadedPrefix};
 pub use off::report_off;
 pub use store::Stored;
-pub use weft_attach::{Identity, Serving, Source as LoadSource, UnidentifiedReason};
+pub use tier_feed::{TierEvent, TierFeed};
+pub use weft_attach::{Description, Identity, Serving, Source as LoadSource, UnidentifiedReason};

@@ -136,6 +136,11 @@ impl Link {
         self.version
     }
 
+    /// ID of the attachment, which no other link has.
+    pub(crate) fn attachment(&self) -> AttachmentId {
+        self.attachment
+    }
+
     /// The shared memory.
     pub(crate) fn region(&self) -> &Arc<Region> {
         &self.region

@@ -117,8 +117,8 @@ async fn admit(
         None => Attachment {
             id,
             endpoint: newcomer.endpoint.clone(),
+            engine: Engine::new(arena, part, Arc::default(), identity, peer.uid),
             peer,
-            engine: Engine::new(arena, part, Arc::default(), identity),
             verdict: watch::channel(None).1,
             _counted: None,
             _following: None,
@@ -210,8 +210,8 @@ async fn let_in(
     Ok(Attachment {
         id,
         endpoint: spec.id.clone(),
+        engine: Engine::new(arena, part, device, identity, peer.uid),
         peer,
-        engine: Engine::new(arena, part, device, identity),
         verdict: verdicts,
         _counted: Some(Counted::among(&shared.metrics.attached_engines)),
         _following: following,

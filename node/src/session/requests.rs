@@ -20,6 +20,7 @@ use super::identity::SessionIdentity;
 use super::{SessionError, Shared};
 use crate::arenas::ArenaLease;
 use crate::clear;
+use crate::descriptions::Reader;
 use crate::fetch::Limits;
 use crate::hit::{Hit, HitSearch};
 use crate::metrics::Metrics;
@@ -48,15 +49,17 @@ pub(super) struct Engine {
     /// Prompt tokens that it computes a second, as it reported; 0 if it did not.
     prefill: AtomicU32,
     pub(super) identity: SessionIdentity,
+    reader: Reader,
 }
 
 impl Engine {
-    /// An engine that reads and writes this part of every block.
+    /// An engine of the user `uid` that reads and writes this part of every block.
     pub(super) fn new(
         arena: ArenaLease,
         part: PartId,
         device: Arc<Mutex<DeviceHeld>>,
         identity: SessionIdentity,
+        uid: u32,
     ) -> Self {
         Self {
             arena,
@@ -66,6 +69,7 @@ impl Engine {
             late_answers: Arc::new(Semaphore::new(LATE_ANSWERS_MAX)),
             prefill: AtomicU32::new(0),
             identity,
+            reader: Reader::of(uid),
         }
     }
 
@@ -102,6 +106,9 @@ impl Engine {
                 ToNode::Commit(commit) => self.commit(shared, &commit, frame.call, answers).await?,
                 ToNode::Load(load) => self.load(shared, load, frame.call, answers),
                 ToNode::LoadUsable(load) => self.load_usable(shared, load, frame.call, answers),
+                ToNode::Describe(request) => {
+                    Some(ToEngine::Described(shared.descriptions.answer(&self.reader, request)))
+                }
                 ToNode::Release(release) => {
                     self.with_ledger(|ledger| ledger.release(&self.arena, &release.slots))?;
                     None

@@ -19,4 +19,5 @@ mod resp;
 mod resync;
 mod sampled;
 mod tails;
+mod tier_feed;
 mod world;

@@ -1,9 +1,9 @@
 //! Messages between engines and nodes on their socket.
 
 use weft_attach::{
-    AttachmentId, Commit, CommitSlot, Counts, Geometry, Hello, Identified, Identify, Identity, Load, Loaded,
-    LoadedSlot, LoadedUsable, Mismatch, Reserve, Reserved, ReservedBlock, Serving, SlotIndex, SlotRef, Source,
-    ToEngine, ToNode, UnidentifiedReason, Welcome,
+    AttachmentId, Commit, CommitSlot, Counts, Describe, Described, DescribedRow, Description, Geometry, Hello,
+    Identified, Identify, Identity, InTiers, Load, Loaded, LoadedSlot, LoadedUsable, Mismatch, Reserve, Reserved,
+    ReservedBlock, Serving, SlotIndex, SlotRef, Source, ToEngine, ToNode, UnidentifiedReason, Welcome,
 };
 use weft_types::{BlockHash, Checksum, Incarnation, Owner};
 
@@ -35,6 +35,8 @@ pub(crate) fn seeds() -> Vec<Seed> {
     let identity = Identity { digest: "d".into(), settings: [("k".into(), "v".into())].into(), may_inherit: true };
     let counts = Counts { unidentified: [(UnidentifiedReason::Media, 2)].into(), ..Counts::default() };
     let serving = Serving { incarnation: Incarnation::new(3), url: "http://h".into(), models: vec!["m".into()] };
+    let description = Description { block, parent: Some(block), position: 1, content: b"tokens".as_slice().into() };
+    let row = DescribedRow { row: 5, block: Some((description.clone(), InTiers { host: true, disk: false })) };
     vec![
         to_node("hello", &ToNode::Hello(Box::new(hello))),
         to_node("reserve", &ToNode::Reserve(Reserve { blocks: vec![block], owner })),
@@ -47,6 +49,8 @@ pub(crate) fn seeds() -> Vec<Seed> {
         to_engine("identified", &ToEngine::Identified(Identified { number: 1, inherits: true })),
         to_node("load-usable", &ToNode::LoadUsable(Load { blocks: vec![block], deadline_us: 250, owner })),
         to_engine("loaded-usable", &ToEngine::LoadedUsable(usable)),
+        to_node("describe", &ToNode::Describe(Describe { scope: [3; 32], after: 9, blocks: vec![description] })),
+        to_engine("described", &ToEngine::Described(Described { rows: vec![row], version: 10, is_complete: true })),
         to_engine("welcome", &ToEngine::Welcome(welcome)),
         to_engine("reserved", &ToEngine::Reserved(reserved)),
         to_engine("loaded", &ToEngine::Loaded(loaded)),

@@ -10,6 +10,7 @@ use weft_attach::{CommitSlot, Release, SlotRef, SocketPolicy};
 use weft_types::{BlockHash, Checksum, Incarnation, Owner};
 
 use super::*;
+use crate::descriptions::Descriptions;
 use crate::events::Events;
 use crate::fixtures::{arenas, contract};
 use crate::heirs::Heirs;
@@ -28,6 +29,7 @@ fn node() -> Arc<Shared> {
     let state_dir = std::path::Path::new("/nowhere");
     let contracts = KnownContracts::open(state_dir);
     Arc::new(Shared {
+        descriptions: Arc::new(Descriptions::within(0)),
         heirs: Heirs::open(state_dir, Arc::clone(&contracts), tiers.clone(), None),
         node: "node".parse().unwrap(),
         incarnation: Incarnation::new(1),
@@ -50,7 +52,7 @@ fn node() -> Arc<Shared> {
 fn engine(shared: &Shared) -> Engine {
     let arena = shared.tiers.arenas.attach(&contract(4096), &[]).unwrap();
     let identity = SessionIdentity::new(1, "e".parse().unwrap(), arena.contract(), false);
-    Engine::new(arena, PartId(0), Arc::default(), identity)
+    Engine::new(arena, PartId(0), Arc::default(), identity, 0)
 }
 
 fn encode(requests: impl IntoIterator<Item = ToNode>) -> Vec<u8> {
