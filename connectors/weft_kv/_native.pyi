@@ -158,6 +158,10 @@ class Client:
 
         Returns how many of ``blocks`` the node has slots for. Never waits.
         """
+    def announce_prompt(self, tag: str, tokens: int, blocks: Iterable[bytes], *, stored: bool) -> None:
+        """Announce the prompt of a request with a router's ``tag``. ``stored``: the engine stores its blocks at once."""
+    def announce_response(self, tag: str, blocks: Iterable[bytes]) -> None:
+        """Announce that such a request has ended, with the blocks that follow those of its prompt. Never waits."""
     def computes(self, tokens_per_second: float) -> None:
         """Report how fast the engine computes prompts: the node loads no block that is computed sooner. Never waits."""
     def revise(self, revision: str) -> None:

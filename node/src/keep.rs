@@ -9,7 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use weft_metadata_client::Accounts;
 use weft_transport::{Refusal, RefusalCode};
-use weft_types::{KeepRequest, Kept, Lease, Owner, Tenant, TenantId, TenantSettings, control_message, methods};
+use weft_types::{
+    KeepRequest, Kept, Lease, Owner, StoredRequest, StoredResponse, Tenant, TenantId, TenantSettings, control_message,
+    methods,
+};
 
 use crate::arenas::Arenas;
 
@@ -41,6 +44,13 @@ pub(crate) fn promised(arenas: &Arenas) -> PromisedBlocks {
         }
     }
     PromisedBlocks { blocks }
+}
+
+/// Counts the leading blocks that are in memory, without using them.
+pub(crate) fn stored(arenas: &Arenas, request: &StoredRequest) -> StoredResponse {
+    let arena = arenas.all().into_iter().find(|arena| arena.contract().id() == request.contract);
+    let is_there = |block: &&_| arena.as_ref().is_some_and(|arena| arena.tier().contains(block));
+    StoredResponse(u32::try_from(request.blocks.iter().take_while(is_there).count()).unwrap_or(u32::MAX))
 }
 
 /// Keeps what clients asked for, as far as there is room and budget, and evicts the context of other sessions later.

@@ -33,6 +33,7 @@ mod breaker;
 mod clear;
 mod collectors;
 mod config;
+mod conversations;
 mod descriptions;
 mod directory;
 mod disk;

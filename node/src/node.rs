@@ -174,6 +174,7 @@ impl Node {
             engines,
             contracts,
             heirs,
+            conversations: clustered.as_ref().map(|clustered| Arc::clone(&clustered.conversations)).unwrap_or_default(),
             refusals: Refusals::default(),
             events: followed,
             metrics,

@@ -30,6 +30,7 @@ use weft_types::{EndpointId, Incarnation, NodeId};
 pub(crate) use self::refusals::Refusals;
 use self::requests::Engine;
 use crate::attached_engines::AttachedEngines;
+use crate::conversations::Conversations;
 use crate::descriptions::Descriptions;
 use crate::events::Events;
 use crate::fetch::Fetcher;
@@ -68,6 +69,7 @@ pub(crate) struct Shared {
     pub(crate) engines: Arc<AttachedEngines>,
     pub(crate) contracts: Arc<KnownContracts>,
     pub(crate) heirs: Arc<Heirs>,
+    pub(crate) conversations: Arc<Conversations>,
     pub(crate) refusals: Refusals,
     pub(crate) events: Events,
     pub(crate) descriptions: Arc<Descriptions>,

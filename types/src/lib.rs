@@ -13,6 +13,7 @@ mod audit;
 mod block;
 mod checksum;
 mod contract;
+mod conversation;
 mod hit_rule;
 mod ids;
 mod keep;
@@ -38,6 +39,11 @@ pub use audit::{AuditEntry, AuditOutcome, Requester};
 pub use block::{BlockHash, IndexKey, ParseHashError};
 pub use checksum::{Checksum, RunningChecksum};
 pub use contract::{Contract, ContractConflict, ContractId, PARTS_MAX, Part, PartId, Share, ShareError};
+pub use conversation::{
+    Anchor, AskPrompt, AskStored, Conversation, EnginePrompt, FindConversation, FindRequest, FindResponse,
+    FollowConversations, FollowRequest, ParseTagError, PromptRequest, PromptResponse, Remember, RememberRequest,
+    RequestTag, ReuseOutcome, StoredRequest, StoredResponse,
+};
 pub use hit_rule::{HitRule, ParseRuleError, Tail};
 pub use ids::{
     EndpointId, Generation, GroupId, HolderId, HolderKey, Incarnation, KeyId, LeaseId, MemberId, NodeId, RequestId,

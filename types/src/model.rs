@@ -76,6 +76,12 @@ impl ModelKey {
         self.layout.starts_with("vllm-tier-")
     }
 
+    /// Whether this is a key of SGLang's hierarchical cache.
+    #[must_use]
+    pub fn is_of_sglang(&self) -> bool {
+        self.layout.starts_with(BlockHasher::NAMED_BY_SGLANG)
+    }
+
     /// The same key for another tenant.
     #[must_use]
     pub fn with_salt(&self, salt: impl Into<String>) -> Self {
@@ -132,7 +138,7 @@ impl BlockHasher {
     #[must_use]
     pub fn new(key: &ModelKey) -> Self {
         let seed = |salt: &str| blake3::derive_key(Self::DERIVE_KEY_CONTEXT, &key.with_salt(salt).canonical());
-        let names = key.layout.starts_with(Self::NAMED_BY_SGLANG).then(|| sglang_namespace(&key.salt));
+        let names = key.is_of_sglang().then(|| sglang_namespace(&key.salt));
         // The names already cover the salt, which the connector does not know.
         let Salts { tenant, public } = Salts::of(if names.is_some() { "" } else { key.salt.as_str() });
         let of_group = |(salt, tokens): (Salt, u32)| ((tokens / key.block_tokens.get()) as usize, seed(&salt.reveal()));

@@ -238,6 +238,24 @@ impl Client {
         Ok(self.if_attached().map_or(0, |client| client.extend(&blocks, stored)))
     }
 
+    /// Announces the prompt of a request with a router's `tag`: its number of tokens, and its full blocks. `stored`: the
+    /// engine stores them as soon as it has computed them. Does nothing for a text that is no tag. Never waits.
+    #[pyo3(signature = (tag, tokens, blocks, *, stored))]
+    fn announce_prompt(&self, tag: &str, tokens: u32, blocks: &Bound<'_, PyAny>, stored: bool) -> PyResult<()> {
+        if let (Ok(tag), Some(client)) = (tag.parse(), self.if_attached()) {
+            client.announce_prompt(tag, tokens, &hashes::from_python(blocks)?, stored);
+        }
+        Ok(())
+    }
+
+    /// Announces that such a request has ended, with the blocks that follow those of its prompt. Never waits.
+    fn announce_response(&self, tag: &str, blocks: &Bound<'_, PyAny>) -> PyResult<()> {
+        if let (Ok(tag), Some(client)) = (tag.parse(), self.if_attached()) {
+            client.announce_response(tag, &hashes::from_python(blocks)?);
+        }
+        Ok(())
+    }
+
     /// Reports how many prompt tokens per second the engine computes. Never waits.
     fn computes(&self, tokens_per_second: f64) {
         if let Some(client) = self.attachment.client() {

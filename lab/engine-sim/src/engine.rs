@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::error;
 use weft_node_client::{LoadSource, LoadedBlock, NodeClient};
-use weft_types::{BlockHash, BlockHasher, Owner};
+use weft_types::{BlockHash, BlockHasher, Owner, RequestTag};
 
 use crate::accelerator::{Accelerator, AcceleratorPlace, Settings};
 use crate::answer::{Completion, Vocabulary};
@@ -38,6 +38,8 @@ pub(crate) struct Job {
     pub(crate) prompt: Vec<u32>,
     /// Salt of the tenant; `None` for the engine's own salt.
     pub(crate) salt: Option<String>,
+    /// The router's name for it at the node.
+    pub(crate) tag: Option<RequestTag>,
     /// Maximum number of generated tokens; `None` for the natural length of the answer.
     pub(crate) max_tokens: Option<usize>,
     /// Continue past the natural end, up to `max_tokens`.
@@ -79,6 +81,7 @@ pub(crate) struct Sequence {
     engine: Arc<Engine>,
     place: AcceleratorPlace,
     owner: Owner,
+    tag: Option<RequestTag>,
     /// Full blocks of prompt and answer.
     blocks: Arc<[BlockHash]>,
     /// Positions of the prompt's blocks that have to be loaded.
@@ -152,10 +155,19 @@ impl Engine {
             .accelerator
             .add(tokens(job.prompt.len()), tokens(output_tokens), blocks.clone(), !missing.is_empty())
             .ok_or(EngineError::Busy { waiting_max: self.config.waiting_max })?;
+        if let Some((node, tag)) = self.node.as_ref().zip(job.tag) {
+            node.announce_prompt(
+                tag,
+                tokens(job.prompt.len()),
+                &blocks[..job.prompt.len() / self.block_tokens()],
+                true,
+            );
+        }
         Ok(Sequence {
             engine: self.clone(),
             place,
             owner: Owner::of_salt(salt),
+            tag: job.tag,
             blocks,
             missing,
             stored: 0,
@@ -304,6 +316,10 @@ impl Sequence {
 
 impl Drop for Sequence {
     fn drop(&mut self) {
+        if let Some((node, tag)) = self.engine.node.as_ref().zip(self.tag) {
+            let of_prompt = self.prompt_tokens / self.engine.block_tokens();
+            node.announce_response(tag, self.blocks.get(of_prompt..self.stored).unwrap_or_default());
+        }
         let finish = self.finish().unwrap_or(Finish::Abort);
         self.engine.metrics.finished(finish, self.arrived.elapsed().as_secs_f64());
     }

@@ -29,6 +29,7 @@
     reason = "mapping memory is this crate's purpose; raw memory is in mapping.rs, and borrowed by region.rs, journal.rs and given_out.rs alone; peer.rs and socket.rs have descriptors watched"
 )]
 
+mod announcement;
 mod description;
 mod frame;
 mod geometry;
@@ -45,6 +46,7 @@ mod peer;
 mod region;
 mod socket;
 
+pub use announcement::{AnnouncePrompt, AnnounceResponse};
 pub use description::{Describe, Described, DescribedRow, Description, InTiers};
 pub use frame::{Frame, FrameError, FrameReader, FrameWriter, recv_with_descriptors, send_with_descriptors};
 pub use geometry::{Geometry, GeometryError, SlotIndex};

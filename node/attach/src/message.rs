@@ -13,6 +13,7 @@
 //! | [`Describe`] | [`Described`] |
 //! | [`Release`], [`Touch`], [`DeviceChanged`], [`Replace`], [`Prefill`], [`Revise`], [`Counts`], [`Mismatch`] | none |
 //! | [`Identify`] | [`Identified`], without a call number |
+//! | [`AnnouncePrompt`], [`AnnounceResponse`] | none |
 //! | [`Off`] | [`ServingQuery`], which the engine may answer with [`Serving`] |
 //! | [`Detach`] | [`Detach`], then the node closes |
 //! | – | [`Draining`], at any time |
@@ -23,14 +24,14 @@ use serde::{Deserialize, Serialize};
 use weft_types::codec::{self, DecodeError};
 use weft_types::{BlockHash, Checksum, Contract, EndpointId, Incarnation, NodeId, Owner};
 
-use crate::{Describe, Described, Frame, Geometry, Identity, SlotIndex, hashes};
+use crate::{AnnouncePrompt, AnnounceResponse, Describe, Described, Frame, Geometry, Identity, SlotIndex, hashes};
 
 /// Version of the engine socket's protocol. A release that adds a message, or appends a field to one
 /// ([`codec::appended`]), increments it, and uses the addition only with peers that understand it: an engine's hello
 /// has the oldest version that the engine can work with, and the node's welcome the newest that the node understands.
 ///
 /// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`], [`ServingQuery`] and [`Kind::LoadUsable`]; 4 adds
-/// [`Describe`].
+/// [`Describe`], [`AnnouncePrompt`] and [`AnnounceResponse`].
 pub const VERSION: u16 = 4;
 
 /// Oldest version that engines of this release can work with.
@@ -102,6 +103,10 @@ pub enum Kind {
     Describe = 28,
     /// Changes of the described blocks that the node has.
     Described = 29,
+    /// The blocks of a tagged request's prompt.
+    AnnouncePrompt = 30,
+    /// The blocks of its response.
+    AnnounceResponse = 31,
 }
 
 /// ID of an attachment, composed of the daemon's boot counter and a count. It is never reused.
@@ -486,6 +491,8 @@ messages! {
         Serving: Serving,
         LoadUsable: Load,
         Describe: Describe,
+        AnnouncePrompt: AnnouncePrompt,
+        AnnounceResponse: AnnounceResponse,
     }
 }
 

@@ -196,6 +196,17 @@ fn an_engine_without_weft_says_what_it_serves() {
 }
 
 #[test]
+fn announcements() {
+    let tag = weft_types::RequestTag([0xcc; 16]);
+    let blocks = vec![hash(0x11)];
+    let [tag_bytes, block_bytes] = ["cc".repeat(16), "11".repeat(32)];
+    let prompt = weft_attach::AnnouncePrompt { tag, tokens: 70, is_stored: true, blocks: blocks.clone() };
+    to_node(&ToNode::AnnouncePrompt(prompt), 30, &format!("{tag_bytes} 46 01 20 {block_bytes} -- tag, tokens, stored"));
+    let response = weft_attach::AnnounceResponse { tag, blocks };
+    to_node(&ToNode::AnnounceResponse(response), 31, &format!("{tag_bytes} 20 {block_bytes} -- tag, one block"));
+}
+
+#[test]
 fn a_usable_prefix() {
     let load = Load { blocks: vec![hash(0x11)], deadline_us: 9, owner: Owner::from_bytes([0xbb; 8]) };
     to_node(&ToNode::LoadUsable(load), 26, &format!("20 {} 09 bbbbbbbbbbbbbbbb -- as a load", "11".repeat(32)));

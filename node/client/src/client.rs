@@ -231,7 +231,7 @@ impl NodeClient {
         self.link.load_full().filter(|link| !link.closed().is_cancelled())
     }
 
-    fn live(&self) -> Option<Arc<Link>> {
+    pub(crate) fn live(&self) -> Option<Arc<Link>> {
         self.link().filter(|link| !link.is_paused())
     }
 }

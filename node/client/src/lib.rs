@@ -17,6 +17,7 @@
 //! # Absent on purpose
 //! - policy: the engine decides what to store and when to load.
 
+mod announce;
 mod client;
 mod device;
 mod error;

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use weft_metadata_client::{Follower, FollowerMetrics, MetadataClient};
-use weft_transport::{Carrier, Fabric, Lanes};
+use weft_transport::{Carrier, Fabric, Lanes, Routes};
 use weft_types::{Incarnation, NodeId};
 
 use super::Basis;
 use super::fabrics::{self, Fabrics};
 use super::operators::Answering;
 use crate::attached_engines::AttachedEngines;
+use crate::conversations::Conversations;
 use crate::directory::{Directory, MetadataDirectory};
 use crate::drain::Drainer;
 use crate::fetch::Fetcher;
@@ -33,6 +34,7 @@ pub(super) struct Clustered {
     pub(super) drainer: Arc<Drainer>,
     /// Follows tenants, leases and revoked certificates.
     pub(super) accounts: Follower,
+    pub(super) conversations: Arc<Conversations>,
     directory: Arc<dyn Directory>,
     metadata: MetadataClient,
     control: Fabric,
@@ -72,6 +74,7 @@ impl Clustered {
             reporter,
             drainer: Arc::new(drainer),
             accounts,
+            conversations: Arc::default(),
             directory: Arc::new(MetadataDirectory::new(metadata.clone(), fabric.control.clone(), name.clone())),
             metadata,
             control: fabric.control.clone(),
@@ -118,7 +121,7 @@ impl Clustered {
             prefetcher,
             drainer: Arc::clone(&self.drainer),
         };
-        answering.serve(&self.control);
+        answering.serve(&self.control, self.conversations.routes(Routes::new()));
     }
 
     /// Hands over the blocks that only this node has, and leaves the roster.

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use weft_metadata_client::Follower;
 use weft_transport::{Fabric, Refusal, RefusalCode, Routes};
-use weft_types::{Keep, KeepRequest, Prefetch, Role};
+use weft_types::{AskStored, Keep, KeepRequest, Prefetch, Role};
 
 use crate::attached_engines::AttachedEngines;
 use crate::clear;
@@ -39,13 +39,15 @@ pub(super) struct Answering {
 }
 
 impl Answering {
-    /// Starts to serve them.
-    pub(super) fn serve(self, control: &Fabric) {
+    /// Starts to serve them, beside these `others`.
+    pub(super) fn serve(self, control: &Fabric, others: Routes) {
         let Self { tiers, fetcher, engines, contracts, heirs, metrics, leases, taker, prefetcher, drainer } = self;
         let arenas = Arc::clone(&tiers.arenas);
         let accounts = leases.clone();
         let keep =
             move |_, request: KeepRequest| std::future::ready(keep::keep(&arenas, &accounts.accounts(), &request));
+        let held = Arc::clone(&tiers.arenas);
+        let stored = move |_, request| std::future::ready(Ok(keep::stored(&held, &request)));
         let kept = Arc::clone(&tiers.arenas);
         let promised = move |_, ()| std::future::ready(Ok(keep::promised(&kept)));
         let holding = tiers.clone();
@@ -82,7 +84,7 @@ impl Answering {
             async move { drainer.serve(peer, request, publisher).await }
         };
         control.serve(
-            Routes::new()
+            others
                 .rpc::<clear::Clear, _, _>(&[Role::Admin], clear)
                 .rpc::<inventory::Inventory, _, _>(&[Role::Admin], inventory)
                 .rpc::<inventory::AskClock, _, _>(&[Role::Admin], clock)
@@ -98,6 +100,7 @@ impl Answering {
                 .rpc::<Holds, _, _>(&[Role::Node, Role::Admin], holds)
                 .rpc::<Prefetch, _, _>(&[Role::Router], prefetch)
                 .rpc::<Keep, _, _>(&[Role::Router], keep)
+                .rpc::<AskStored, _, _>(&[Role::Router], stored)
                 .rpc::<keep::AskPromised, _, _>(&[Role::Admin], promised)
                 .subscription::<Drain, _, _>(&[Role::Admin], drain),
         );

@@ -148,6 +148,14 @@ impl Engine {
                     shared.metrics.identity.add(&counts);
                     None
                 }
+                ToNode::AnnouncePrompt(prompt) => {
+                    shared.conversations.add_prompt(prompt);
+                    None
+                }
+                ToNode::AnnounceResponse(response) => {
+                    shared.conversations.add_response(response);
+                    None
+                }
                 ToNode::Detach(_) => {
                     send(answers, ToEngine::Detach(Detach {}), frame.call).await;
                     return Ok(());

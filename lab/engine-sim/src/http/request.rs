@@ -67,6 +67,8 @@ struct Body {
     #[serde(default)]
     cache_salt: Option<String>,
     #[serde(default)]
+    kv_transfer_params: Value,
+    #[serde(default)]
     tools: Option<Vec<Tool>>,
     #[serde(default)]
     tool_choice: Option<Tool>,
@@ -116,7 +118,8 @@ pub(crate) fn parse(kind: Kind, bytes: &[u8], files: &ModelFiles, served: &[Stri
         return Err(Refused::bad_request("the prompt is empty: it must have at least one token".to_owned()));
     }
     let ignore_eos = body.ignore_eos.unwrap_or(false);
-    let job = Job { prompt, salt: body.cache_salt, max_tokens, ignore_eos };
+    let tag = body.kv_transfer_params["weft_tag"].as_str().and_then(|tag| tag.parse().ok());
+    let job = Job { prompt, salt: body.cache_salt, tag, max_tokens, ignore_eos };
     let stream = body.stream.then(|| body.stream_options.unwrap_or_default());
     Ok(Request { job, model, stream, tool })
 }

@@ -31,6 +31,7 @@ fn node() -> Arc<Shared> {
     Arc::new(Shared {
         descriptions: Arc::new(Descriptions::within(0)),
         heirs: Heirs::open(state_dir, Arc::clone(&contracts), tiers.clone(), None),
+        conversations: Arc::default(),
         node: "node".parse().unwrap(),
         incarnation: Incarnation::new(1),
         returned_by: Instant::now(),

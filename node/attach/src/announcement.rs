@@ -1,0 +1,30 @@
+//! What an engine says of the requests that routers have tagged: the blocks that it makes of them (docs/adr/0049).
+
+use serde::{Deserialize, Serialize};
+use weft_types::{BlockHash, RequestTag};
+
+use crate::hashes;
+
+/// The engine has taken a request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AnnouncePrompt {
+    /// The router's tag.
+    pub tag: RequestTag,
+    /// Tokens of the prompt.
+    pub tokens: u32,
+    /// Whether the engine stores the blocks as soon as it has computed them.
+    pub is_stored: bool,
+    /// Full blocks of the prompt.
+    #[serde(with = "hashes")]
+    pub blocks: Vec<BlockHash>,
+}
+
+/// The engine has finished a request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AnnounceResponse {
+    /// The router's tag.
+    pub tag: RequestTag,
+    /// The blocks after those of the prompt.
+    #[serde(with = "hashes")]
+    pub blocks: Vec<BlockHash>,
+}

@@ -1,0 +1,33 @@
+//! Tells the node which blocks the engine makes of a request that a router has tagged. Routers find the conversation's
+//! next turn by them.
+
+use weft_attach::{AnnouncePrompt, AnnounceResponse, BLOCKS_PER_MESSAGE_MAX, ToNode};
+use weft_types::{BlockHash, RequestTag};
+
+use crate::NodeClient;
+
+/// Oldest version of the socket's protocol that has announcements.
+const SINCE: u16 = 4;
+
+impl NodeClient {
+    /// Announces a prompt of so many `tokens`, with its full blocks. `is_stored`: the engine stores them as soon as it has
+    /// computed them. Never blocks.
+    pub fn announce_prompt(&self, tag: RequestTag, tokens: u32, blocks: &[BlockHash], is_stored: bool) {
+        self.announce(&ToNode::AnnouncePrompt(AnnouncePrompt { tag, tokens, is_stored, blocks: leading(blocks) }));
+    }
+
+    /// Announces that a request has ended, with the blocks that follow those of its prompt. Never blocks.
+    pub fn announce_response(&self, tag: RequestTag, blocks: &[BlockHash]) {
+        self.announce(&ToNode::AnnounceResponse(AnnounceResponse { tag, blocks: leading(blocks) }));
+    }
+
+    fn announce(&self, message: &ToNode) {
+        if let Some(link) = self.live().filter(|link| link.version() >= SINCE) {
+            link.send(message);
+        }
+    }
+}
+
+fn leading(blocks: &[BlockHash]) -> Vec<BlockHash> {
+    blocks[..blocks.len().min(BLOCKS_PER_MESSAGE_MAX)].to_vec()
+}
