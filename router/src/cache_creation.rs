@@ -9,7 +9,6 @@ use bytes::Bytes;
 use memchr::memmem;
 use serde_json::{Map, Value, json};
 use weft_prompts::promise::{Promise, PromisedPart};
-use weft_types::BlockSize;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -23,11 +22,10 @@ pub(crate) struct CacheCreation {
 }
 
 impl CacheCreation {
-    /// `None`: the node has not answered yet.
-    pub(crate) fn new(promise: &Promise, block: BlockSize, expected_hit_tokens: u32) -> Option<Self> {
-        let kept = &promise.answer.get()?.kept;
-        let parts = promise.parts.iter().zip(kept).map(|(part, blocks)| (part.for_at_least, blocks * block.get()));
-        Some(Self { parts: parts.collect(), expected_hit_tokens })
+    pub(crate) fn new(promise: &Promise, expected_hit_tokens: u32) -> Self {
+        let parts = promise.parts.iter().zip(&promise.answer.kept);
+        let parts = parts.map(|(part, blocks)| (part.for_at_least, blocks * promise.block_size.get()));
+        Self { parts: parts.collect(), expected_hit_tokens }
     }
 
     /// Adds it to the `usage` in a part of an answer; `None`: there is none in it, or not all of it.
@@ -71,9 +69,9 @@ impl CacheCreation {
     }
 }
 
-/// Value of the header `x-weft-kept`; `None`: the node has not answered yet.
-pub(crate) fn header(promise: &Promise, block: BlockSize) -> Option<String> {
-    let promised = promise.answer.get()?;
+/// Value of the header `x-weft-kept`.
+pub(crate) fn header(promise: &Promise) -> String {
+    let Promise { answer: promised, block_size: block, .. } = promise;
     let part = |(part, kept): (&PromisedPart, &u32)| {
         let asked = part.blocks * block.get() as usize;
         format!("{} of {asked} tokens for {} s", kept * block.get(), part.for_at_least.as_secs())
@@ -88,17 +86,18 @@ pub(crate) fn header(promise: &Promise, block: BlockSize) -> Option<String> {
         String::new()
     } else if promised.promised >= promised.budget {
         format!("; the budget of {} blocks is spent", promised.budget)
+    } else if promised.lacks_blocks {
+        "; the engine has not stored the rest yet".to_owned()
     } else {
         "; the node has no more room".to_owned()
     };
-    Some(format!("{}{why}", parts.join(", ")))
+    format!("{}{why}", parts.join(", "))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::OnceLock;
-
     use weft_prompts::promise::Promised;
+    use weft_types::BlockSize;
 
     use super::*;
 
@@ -109,12 +108,12 @@ mod tests {
             for_at_least: Duration::from_secs(*seconds),
         };
         let kept = parts.iter().map(|(_, _, kept)| *kept).collect();
-        let answer = OnceLock::from(Promised { kept, promised, budget: 100 });
-        Promise { parts: parts.iter().map(part).collect(), answer }
+        let answer = Promised { kept, lacks_blocks: false, promised, budget: 100 };
+        Promise { parts: parts.iter().map(part).collect(), block_size: BlockSize::DEFAULT, answer }
     }
 
     fn usage(parts: &[(usize, u64, u32)], expected: u32, usage: &str) -> Option<Value> {
-        let creation = CacheCreation::new(&promise(parts, 1), BlockSize::DEFAULT, expected).unwrap();
+        let creation = CacheCreation::new(&promise(parts, 1), expected);
         let event = format!("event: message_start\ndata: {{\"message\":{{\"usage\":{usage},\"id\":\"1\"}}}}\n\n");
         let added = creation.added_to(event.as_bytes())?;
         let text = std::str::from_utf8(&added).unwrap();
@@ -146,7 +145,7 @@ mod tests {
         let parts = [(4, 300, 4)];
         assert_eq!(usage(&parts, 256, r#"{"input_tokens":700}"#), None);
         assert_eq!(usage(&parts, 0, r#"{"output_tokens":7}"#), None, "only the first event has the prompt");
-        let creation = CacheCreation::new(&promise(&parts, 1), BlockSize::DEFAULT, 0).unwrap();
+        let creation = CacheCreation::new(&promise(&parts, 1), 0);
         for part in [r#"{"usage":{"input_tokens":7"#, r#"{"text":"\"usage\":{}"}"#, "data: {}"] {
             assert_eq!(creation.added_to(part.as_bytes()), None, "{part}");
         }
@@ -154,11 +153,12 @@ mod tests {
 
     #[test]
     fn the_header_says_what_was_refused_and_why() {
-        let says =
-            |parts: &[(usize, u64, u32)], promised| header(&promise(parts, promised), BlockSize::DEFAULT).unwrap();
+        let says = |parts: &[(usize, u64, u32)], promised| header(&promise(parts, promised));
         assert_eq!(says(&[(2, 3600, 2), (4, 300, 4)], 4), "128 of 128 tokens for 3600 s, 256 of 256 tokens for 300 s");
         assert_eq!(says(&[(4, 300, 1)], 100), "64 of 256 tokens for 300 s; the budget of 100 blocks is spent");
         assert_eq!(says(&[(4, 300, 1)], 50), "64 of 256 tokens for 300 s; the node has no more room");
-        assert_eq!(header(&Promise::default(), BlockSize::DEFAULT), None);
+        let mut unstored = promise(&[(4, 300, 1)], 50);
+        unstored.answer.lacks_blocks = true;
+        assert_eq!(header(&unstored), "64 of 256 tokens for 300 s; the engine has not stored the rest yet");
     }
 }

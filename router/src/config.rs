@@ -68,6 +68,10 @@ pub struct Config {
     /// is built while a snapshot comes in. When it is full, the least recently matched blocks are evicted;
     /// `weft_follower_evicted_blocks_total` counts them. Default 2 GiB: some 35 million blocks.
     pub index_bytes: ByteSize,
+    /// Most memory for the blocks that engines have made of earlier requests, by which prompts are found without a
+    /// tokenizer, in bytes. When it is full, the oldest conversations are forgotten;
+    /// `weft_router_conversations_evicted_total` counts them. Default 256 MiB: some 330 million tokens.
+    pub conversation_bytes: ByteSize,
     /// Names of the models whose blocks are in the local copy of the index, to save memory where a router serves few of
     /// many models. The copy then has the blocks of engines that serve one of these models, and of the nodes beside
     /// them. Requests for other models are routed by load, and by which prompts each endpoint was sent before. Default
@@ -219,6 +223,7 @@ impl Default for Config {
             metadata: Addresses::default(),
             state_dir: None,
             index_bytes: ByteSize::from_bytes(2 << 30),
+            conversation_bytes: ByteSize::from_bytes(256 << 20),
             follow_models: BTreeSet::new(),
             routers: Vec::new(),
             identity: None,

@@ -15,6 +15,7 @@ use weft_engines::residency::LISTED_AFTER;
 use weft_policy::{Fleet, Terms, Ticket};
 use weft_prompts::prompt::HandedOver;
 use weft_prompts::prompt::Prompts;
+use weft_prompts::tracker::Tracked;
 use weft_types::EndpointId;
 
 use crate::admission::{Admitted, Passing};
@@ -286,8 +287,12 @@ impl Exchange {
         let Some(sent) = &mut self.sent else { return };
         let usage = sent.used(usage);
         let prompt = &sent.prompt;
-        if prompt.counted {
-            self.metrics.used(prompt.tokens, prompt.expected_hit_tokens(&sent.to.terms), &usage);
+        if prompt.is_indexed() {
+            self.metrics.used(
+                prompt.counted.then_some(prompt.tokens),
+                prompt.expected_hit_tokens(&sent.to.terms),
+                &usage,
+            );
         }
         if let Some((tokens, sent)) = sent.found() {
             endpoint.found(tokens, sent);
@@ -313,9 +318,9 @@ impl Exchange {
     /// Has the session's context stay cached if the answer calls a `tool` after which it is expected to go on.
     fn expect_next(&self, tool: Option<&[u8]>) {
         let Some((sent, sessions)) = self.sent.as_ref().zip(self.prompts.sessions.as_ref()) else { return };
-        let Some((stored, tool)) = sent.to.stored.as_ref().zip(tool) else { return };
+        let Some((stored, tool)) = sent.to.tracked.as_ref().and_then(Tracked::stored).zip(tool) else { return };
         let prompt = &sent.prompt;
-        if let Some(within) = sessions.pause(prompt.space, &prompt.fingerprints, tool, stored) {
+        if let Some(within) = sessions.pause(prompt.space, &prompt.content, tool, stored) {
             sent.expects_next(stored, within, tool);
         }
     }
@@ -329,7 +334,7 @@ impl Exchange {
         let is_listed = self.is_listed(sent, endpoint);
         match is_listed.or_else(|| Some(sent.usage?.prompt_tokens == prompt.tokens)) {
             Some(false) => self.misread(sent, endpoint),
-            Some(true) if prompt.is_misread => self.prompts.history.not_misread(prompt.space, &prompt.fingerprints),
+            Some(true) if prompt.is_misread => self.prompts.history.not_misread(prompt.space, &prompt.content),
             _ => {}
         }
     }
@@ -349,10 +354,10 @@ impl Exchange {
             return;
         }
         let SentRequest { prompt, to, .. } = sent;
-        self.prompts.history.misread(prompt.space, &prompt.fingerprints, to.number);
+        self.prompts.history.misread(prompt.space, &prompt.content, to.number);
         // Otherwise, it was recorded when the prompt was sent. A decoding SGLang has no prefix cache.
         if to.sent_before.is_none() && endpoint.prefill_role != PrefillRole::Decodes {
-            self.prompts.history.sent(prompt.space, &prompt.fingerprints, to.number);
+            self.prompts.history.sent(prompt.space, &prompt.content, to.number);
         }
     }
 
@@ -475,7 +480,7 @@ mod tests {
             let fingerprints = Fingerprints::of_tokens(0, &[7; 640]);
             let place = Arc::clone(&places).try_acquire_owned().unwrap();
             let mut exchange = Exchange::begin(&metrics, &prompts, &places, place, None);
-            let prompt = PromptSummary { fingerprints: fingerprints.clone(), ..summary(640) };
+            let prompt = PromptSummary { content: fingerprints.clone(), ..summary(640) };
             let mut sent = sent_request(prompt, Overlap::default());
             sent.at = Instant::now().checked_sub(Duration::from_secs(60)).unwrap();
             sent.to.last_block = Some(last_block.index_key());

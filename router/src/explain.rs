@@ -78,6 +78,8 @@ pub(crate) struct Record {
     pub(crate) paused: Option<Duration>,
     /// What its session waits for after it.
     pub(crate) waits: Option<Waiting>,
+    /// Whether the engine has said which blocks it made of the prompt; `false` until the answer has ended.
+    pub(crate) is_announced: bool,
 }
 
 /// A session that waits for a tool.
@@ -201,6 +203,7 @@ impl Record {
         let considered: usize = self.attempts.iter().map(|attempt| attempt.others.len() + 1).sum();
         size_of::<Self>()
             + size_of_val(self.prompt.fingerprints.chunks())
+            + if self.prompt.counted { size_of_val(self.prompt.content.chunks()) } else { 0 }
             + size_of_val(&*self.without_node)
             + 2 * considered * (size_of::<Considered>() + size_of::<Caches>())
     }
@@ -278,7 +281,7 @@ impl Explain {
             "age_seconds": record.at.elapsed().as_secs_f64(),
             "model": *record.model,
             "tenant": record.tenant,
-            "prompt": { "tokens": record.prompt.tokens, "counted": record.prompt.counted },
+            "prompt": { "tokens": record.prompt.tokens, "counted": record.prompt.counted, "found_by": record.prompt.found_by },
             "index_age_seconds": record.index_age.map(|age| age.as_secs_f64()),
             "handed_over": record.handed_over,
             "attempts": record.attempts.iter().map(Attempt::as_json).collect::<Vec<_>>(),
@@ -367,6 +370,7 @@ pub(crate) mod tests {
             ended: None,
             paused: None,
             waits: None,
+            is_announced: false,
         }
     }
 

@@ -57,6 +57,7 @@ pub(crate) use self::head::{LetIn, Visit};
 pub(crate) use self::suspects::Quarantine;
 use crate::admission::Admission;
 use crate::answer::{self, Body};
+use crate::cache_creation::CacheCreation;
 use crate::callers::{Callers, strip_keys};
 use crate::config::Limits;
 use crate::cors::{self, Cors};
@@ -137,7 +138,15 @@ impl Gateway {
         let answered = match self.let_in(&head.method, head.uri.path(), &head.headers, None) {
             Ok(LetIn::Answered(answer)) => Ok(answer::ours(answer)),
             Ok(LetIn::ForEngine(mut visit)) => match self.forward(&mut visit, id, head, body, &mut line).await {
-                Ok(routed) => Ok(self.pass_on(routed, api, visit.exchange)),
+                Ok(routed) => {
+                    let sent = visit.exchange.sent.as_mut().filter(|sent| sent.to.tracked.is_some());
+                    let kept = match sent.filter(|_| routed.arrived.status().is_success()) {
+                        // Boxed: otherwise its timer would enlarge the future of every request.
+                        Some(sent) => Box::pin(sent.kept()).await,
+                        None => None,
+                    };
+                    Ok(self.pass_on(routed, api, kept, visit.exchange))
+                }
                 Err(refusal) => {
                     visit.exchange.outcome = refusal.outcome();
                     Err(refusal)
@@ -205,7 +214,13 @@ impl Gateway {
     }
 
     /// Builds the client's response, whose body relays the engine's answer as it arrives.
-    fn pass_on(&self, routed: Routed, api: Api, mut exchange: Exchange) -> Response<Body> {
+    fn pass_on(
+        &self,
+        routed: Routed,
+        api: Api,
+        kept: Option<(String, CacheCreation)>,
+        mut exchange: Exchange,
+    ) -> Response<Body> {
         let Routed { endpoint, streamed, mut arrived } = routed;
         arrived.unwrap_error();
         let is_announced = arrived.is_announced();
@@ -220,7 +235,7 @@ impl Gateway {
             head.headers.insert(LOCATION, path);
         }
         head.headers.insert(ENDPOINT_HEADER, endpoint.label.clone());
-        let (kept, creation) = exchange.sent.as_ref().and_then(|sent| sent.kept()).unzip();
+        let (kept, creation) = kept.unzip();
         if let Some(kept) = kept.and_then(|text| HeaderValue::try_from(text).ok()) {
             head.headers.insert(KEPT_HEADER, kept);
         }

@@ -9,6 +9,7 @@ use weft_engines::by_model::ByModel;
 use weft_engines::endpoint::State;
 use weft_prompts::keeper::KeepCounts;
 use weft_prompts::prefetch_hints::HintCounts;
+use weft_prompts::tracker::TrackCounts;
 use weft_types::{by_label, metrics};
 
 pub(crate) use self::answers::ShownAnswers;
@@ -63,6 +64,7 @@ metrics! {
         endpoints: IntGaugeVec("weft_router_endpoints"; "state"),
         hints: HintCounts,
         keeps: KeepCounts,
+        engine_prompts: TrackCounts,
         handed_over: HandedOver,
         /// Time since the last message from the metadata group, updated at each probe interval; 0 without metadata.
         index_age: Gauge("weft_router_index_age_seconds"),
@@ -88,9 +90,9 @@ impl Metrics {
         }
     }
 
-    /// Compares the engine's counts of a prompt with what was predicted.
-    pub(crate) fn used(&self, tokens: u32, hit_tokens: u32, usage: &Usage) {
-        if usage.prompt_tokens != tokens {
+    /// Compares the engine's counts of a prompt with what was predicted. `tokens`: the router's count, if it has one.
+    pub(crate) fn used(&self, tokens: Option<u32>, hit_tokens: u32, usage: &Usage) {
+        if tokens.is_some_and(|tokens| tokens != usage.prompt_tokens) {
             self.overall.token_mismatches.inc();
         }
         if let Some(cached) = usage.cached_tokens {

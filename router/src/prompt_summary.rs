@@ -2,6 +2,7 @@
 
 use weft_policy::Terms;
 use weft_prompts::fingerprints::Fingerprints;
+use weft_prompts::prompt::{FoundBy, TokenScale};
 use weft_types::BlockSize;
 
 use crate::usage::Usage;
@@ -13,9 +14,9 @@ pub(crate) struct PromptSummary {
     pub(crate) space: u64,
     /// Number of tokens, counted or estimated.
     pub(crate) tokens: u32,
-    /// Whether a tokenizer counted the tokens and the index was searched for them. Otherwise, they are estimated from
-    /// the body's size.
+    /// Whether a tokenizer counted the tokens. Otherwise, they are estimated from the content's size.
     pub(crate) counted: bool,
+    pub(crate) found_by: FoundBy,
     /// Whether the tokens are estimated because the body was too large for the tokenizer.
     pub(crate) too_large: bool,
     /// Whether the index could not tell who had a prompt that began like this one.
@@ -24,23 +25,37 @@ pub(crate) struct PromptSummary {
     pub(crate) tokens_without_tail: u32,
     /// Largest block size of the model's engines, which reuse only whole blocks.
     pub(crate) block_size: BlockSize,
+    /// Of its tokens if they were counted, and otherwise of its content.
     pub(crate) fingerprints: Fingerprints,
+    /// Those of its content, by which history and sessions know it.
+    pub(crate) content: Fingerprints,
+    pub(crate) scale: TokenScale,
 }
 
 impl PromptSummary {
     /// Block size where no engine of a model reports one: vLLM's default on CPUs. On GPUs most are smaller.
     pub(crate) const BLOCK_UNKNOWN: BlockSize = BlockSize::new(128).expect("128 is not 0");
 
+    /// Whether the index was searched for its blocks.
+    pub(crate) fn is_indexed(&self) -> bool {
+        self.found_by != FoundBy::History
+    }
+
+    /// Tokens of a beginning, from what its `fingerprints` stand for.
+    pub(crate) fn tokens_of(&self, length: u32) -> u32 {
+        if self.counted { length } else { self.scale.tokens(length) }
+    }
+
     /// Tokens that an engine is expected not to compute on these terms.
     pub(crate) fn expected_hit_tokens(&self, terms: &Terms) -> u32 {
         self.tokens.saturating_sub(terms.computed_tokens)
     }
 
-    /// Tokens that the engine reports as cached. If the router only estimated the prompt's tokens, they are scaled to
-    /// that estimate.
+    /// Tokens that the engine reports as cached. If the router knew none of the prompt's tokens, they are scaled to
+    /// its estimate.
     pub(crate) fn cached_tokens(&self, usage: &Usage) -> Option<u32> {
         let cached = usage.cached_tokens?;
-        Some(if self.counted { cached } else { scaled(cached, self.tokens, usage.prompt_tokens) })
+        Some(if self.is_indexed() { cached } else { scaled(cached, self.tokens, usage.prompt_tokens) })
     }
 
     /// Tokens that an engine need not compute if it has this many leading ones: whole blocks, without the prompt's last
@@ -67,11 +82,14 @@ pub(crate) mod tests {
             space: 0,
             tokens,
             counted: true,
+            found_by: FoundBy::Tokenizer,
             too_large: false,
             is_misread: false,
             tokens_without_tail: 0,
             block_size: BlockSize::DEFAULT,
             fingerprints: Fingerprints::default(),
+            content: Fingerprints::default(),
+            scale: TokenScale::default(),
         }
     }
 
@@ -80,7 +98,7 @@ pub(crate) mod tests {
         let usage = Usage { prompt_tokens: 320, cached_tokens: Some(160) };
         let counted = summary(640);
         assert_eq!(counted.cached_tokens(&usage), Some(160));
-        let estimated = PromptSummary { counted: false, ..counted };
+        let estimated = PromptSummary { counted: false, found_by: FoundBy::History, ..counted };
         assert_eq!(estimated.cached_tokens(&usage), Some(320));
         assert_eq!(estimated.cached_tokens(&Usage { cached_tokens: None, ..usage }), None);
     }

@@ -4,7 +4,6 @@
 //! The request's path works with this. `weft explain`, the console and traces show a [`Record`], which gets from here
 //! what is final: the endpoints that were picked, the first token, the engine's counts, and the end.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
@@ -14,8 +13,8 @@ use weft_engines::outcome::Outcome;
 use weft_policy::{Overlap, Terms};
 use weft_prompts::fingerprints::Fingerprints;
 use weft_prompts::keeper::StoredPrompt;
-use weft_prompts::promise::Promise;
-use weft_prompts::prompt::HandedOver;
+use weft_prompts::prompt::{FoundBy, HandedOver};
+use weft_prompts::tracker::Tracked;
 use weft_types::{EndpointId, IndexKey, TenantId};
 
 use crate::cache_creation::{self, CacheCreation};
@@ -55,9 +54,7 @@ pub(crate) struct SentTo {
     /// Time from when the whole body had arrived to the decision.
     pub(crate) took: Duration,
     /// The prompt at the endpoint's node; `None`: there is no node.
-    pub(crate) stored: Option<StoredPrompt>,
-    /// What the node keeps because the client asked for it; `None`: the client did not.
-    pub(crate) promise: Option<Arc<Promise>>,
+    pub(crate) tracked: Option<Tracked>,
     /// Whether it did not answer the request.
     pub(crate) has_failed: bool,
 }
@@ -84,12 +81,11 @@ impl SentRequest {
     }
 
     /// What is kept because the client asked for it, for the answer's header and its `usage`; `None`: it asked for
-    /// nothing, or the node has not answered yet.
-    pub(crate) fn kept(&self) -> Option<(String, CacheCreation)> {
-        let promise = self.to.promise.as_ref()?;
-        let block = self.prompt.block_size;
+    /// nothing, or the node does not say in time.
+    pub(crate) async fn kept(&mut self) -> Option<(String, CacheCreation)> {
+        let promise = self.to.tracked.as_mut()?.promise().await?;
         let expected = self.prompt.expected_hit_tokens(&self.to.terms);
-        Some((cache_creation::header(promise, block)?, CacheCreation::new(promise, block, expected)?))
+        Some((cache_creation::header(&promise), CacheCreation::new(&promise, expected)))
     }
 
     /// Another endpoint computed the prompt.
@@ -107,6 +103,9 @@ impl SentRequest {
     /// An answer with this status is passed on.
     pub(crate) fn record_status(&self, status: StatusCode) {
         self.record.lock().status = Some(status);
+        if let Some(tracked) = self.to.tracked.as_ref().filter(|_| status.is_success()) {
+            tracked.response_begins();
+        }
     }
 
     /// The first byte of a streamed answer has come. Returns how long it took.
@@ -143,6 +142,7 @@ impl SentRequest {
         let mut record = self.record.lock();
         record.output_tokens = output_tokens;
         record.usage = self.usage;
+        record.is_announced = self.to.tracked.as_ref().is_some_and(Tracked::is_announced);
         record.loaded_tokens = self.loaded_tokens();
     }
 
@@ -163,8 +163,7 @@ impl SentRequest {
     pub(crate) fn found(&self) -> Option<(u32, u32)> {
         let sent = self.to.sent_before?;
         let cached = self.cached_tokens()?;
-        // An image has more fingerprints than tokens.
-        if sent == 0 || self.prompt.fingerprints.tokens() > self.prompt.tokens {
+        if sent == 0 {
             return None;
         }
         let is_whole = cached.saturating_add(Fingerprints::CHUNK_TOKENS) >= self.prompt.reusable_tokens(sent);
@@ -190,7 +189,10 @@ impl SentRequest {
         // A request without a prefill has no tokens here, whatever the engine reports to its caller.
         let is_guess = !self.prompt.counted && tokens > 0;
         let Some(usage) = self.usage.filter(|_| is_guess) else { return Some((tokens, terms)) };
-        let computed_tokens = scaled(terms.computed_tokens, usage.prompt_tokens, tokens);
+        let computed_tokens = match self.prompt.found_by {
+            FoundBy::Engine => usage.prompt_tokens.saturating_sub(self.prompt.expected_hit_tokens(&terms)),
+            _ => scaled(terms.computed_tokens, usage.prompt_tokens, tokens),
+        };
         Some((usage.prompt_tokens, Terms { computed_tokens, ..terms }))
     }
 
@@ -226,8 +228,7 @@ pub(crate) mod tests {
             sent_before: None,
             last_block: None,
             took: Duration::ZERO,
-            stored: None,
-            promise: None,
+            tracked: None,
             has_failed: false,
         };
         SentRequest {

@@ -328,9 +328,10 @@ impl Model {
         self.card.parent.is_some().then(|| xxh3_64_with_seed(self.name.as_bytes(), 0))
     }
 
-    /// Whether only a tokenizer is missing to look up its prompts. Without a model key, nobody reports its blocks.
+    /// Whether only a tokenizer is missing to look up its prompts. Without a model key, nobody reports its blocks, and an
+    /// engine with a connector tells them itself.
     fn lacks_tokenizer(&self) -> bool {
-        self.files.is_none() && !self.keys.is_empty()
+        self.files.is_none() && self.served.iter().any(|served| served.key.is_some() && served.contract.is_none())
     }
 
     /// Whether one of its engines is healthy; for an alias, one of any of its models.
@@ -431,15 +432,18 @@ impl Building<'_> {
             model.served.sort_by_cached_key(|served| served.endpoint.id.clone());
             let files = files(self.tokenizers, &name, model.keys.first());
             model.files = files.and_then(|files| files.clone().ok()).filter(|_| !is_mismatched);
-            if model.lacks_tokenizer() && !matches!(files, Some(&Err(LOADING))) {
+            let is_unusable = files.is_some() && model.files.is_none() && !model.keys.is_empty();
+            if (model.lacks_tokenizer() || is_unusable) && !matches!(files, Some(&Err(LOADING))) {
                 let remedy = match files {
                     Some(Ok(_)) => "its tokenizer or template differs from the engines': set the right one in `models`",
                     Some(&Err(reason)) => reason,
                     None => "add it to `models`, so that the router has its tokenizer",
                 };
-                faults.insert(format!(
-                    "requests for model {name} are routed by load and earlier requests, not by cached blocks: {remedy}"
-                ));
+                let routed = match model.lacks_tokenizer() {
+                    true => "are routed by load and earlier requests, not by cached blocks",
+                    false => "are not tokenised in the router",
+                };
+                faults.insert(format!("requests for model {name} {routed}: {remedy}"));
             }
             (name, Arc::new(model))
         };

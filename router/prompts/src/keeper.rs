@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::debug;
-use weft_types::{BlockHash, ContractId, HitRule, Keep, KeepRequest, Kept, NodeId, Owner, by_label};
+use weft_types::{
+    AskStored, BlockHash, ContractId, HitRule, Keep, KeepRequest, Kept, NodeId, Owner, StoredRequest, by_label,
+};
 
 use self::ledger::Ledger;
 use crate::nodes::Nodes;
-use crate::promise::{Promise, Promised};
+use crate::promise::{Promised, PromisedPart};
 
 by_label! {
     /// Messages to nodes about prompts that will be needed again, or that their clients asked to have kept. told: the
@@ -50,8 +52,17 @@ impl StoredPrompt {
     }
 }
 
-/// Sends these requests.
-#[derive(Debug)]
+/// Why a block counts as stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Evidence {
+    /// The engine has announced that it stores it.
+    Announced,
+    /// The node has to have it in memory.
+    InMemory,
+}
+
+/// Sends these requests. Cheap to clone.
+#[derive(Clone, Debug)]
 pub struct Keeper {
     nodes: Arc<Nodes>,
     counts: KeepCounts,
@@ -68,51 +79,78 @@ impl Keeper {
     pub fn expect(&self, prompt: &StoredPrompt, within: Duration) {
         let request = request(prompt, &prompt.whole(), within, None);
         let node = prompt.node.clone();
-        self.spawn(|nodes, _| async move { nodes.call::<Keep>(&node, &request).await.map(|_| ()) });
+        let keeper = self.clone();
+        tokio::spawn(async move { keeper.counted(keeper.nodes.call::<Keep>(&node, &request)).await });
     }
 
-    /// Asks the node to keep parts of a prompt because the client asked for it. Does not wait for the answer, which
-    /// [`Promise::answer`] then has.
-    pub fn promise(&self, prompt: StoredPrompt, promise: Arc<Promise>) {
-        self.spawn(|nodes, ledger| async move {
-            let elsewhere = ledger.elsewhere(&nodes, &prompt).await;
-            let mut kept = Vec::new();
-            let mut last = Kept::default();
-            for part in &promise.parts {
-                let mut blocks = prompt.needed_for(part.usable.clone());
-                let needed = count(blocks.len());
-                // Blocks after the checkpoint show the next prompt where it branches, so that it stores a tail there.
-                blocks.extend(&prompt.blocks[*part.usable.end()..part.blocks]);
-                let request = request(&prompt, &blocks, part.for_at_least, Some(elsewhere));
-                last = nodes.call::<Keep>(&prompt.node, &request).await?;
-                let lacks_tail = prompt.rule.has_tails() && last.blocks < needed;
-                kept.push(if lacks_tail { 0 } else { last.blocks.min(count(*part.usable.start())) });
-            }
-            ledger.note(prompt.owner, &prompt.node, last.promised);
-            let promised = last.promised.saturating_add(elsewhere);
-            _ = promise.answer.set(Promised { kept, promised, budget: last.budget });
-            Ok(())
-        });
+    /// Asks the node to keep parts of a prompt because the client asked for it; `None`: it is not known what it keeps.
+    pub(crate) async fn promise(
+        &self,
+        prompt: &StoredPrompt,
+        parts: &[PromisedPart],
+        evidence: Evidence,
+    ) -> Option<Promised> {
+        self.counted(self.ask_to_keep(prompt, parts, evidence)).await.flatten()
     }
 
-    /// Runs a task that asks nodes, unless there are too many.
-    fn spawn<F>(&self, ask: impl FnOnce(Arc<Nodes>, Arc<Ledger>) -> F)
-    where
-        F: Future<Output = Result<(), String>> + Send + 'static,
-    {
-        let Some(permit) = self.nodes.begin() else { return self.counts.skipped.inc() };
-        let counts = self.counts.clone();
-        let asking = ask(Arc::clone(&self.nodes), Arc::clone(&self.ledger));
-        tokio::spawn(async move {
-            let _permit = permit;
-            match asking.await {
-                Ok(()) => counts.told.inc(),
-                Err(reason) => {
-                    counts.failed.inc();
-                    debug!("cannot ask a node to keep a prompt: {reason}");
+    async fn ask_to_keep(
+        &self,
+        prompt: &StoredPrompt,
+        parts: &[PromisedPart],
+        evidence: Evidence,
+    ) -> Result<Option<Promised>, String> {
+        let elsewhere = self.ledger.elsewhere(&self.nodes, prompt).await;
+        let mut kept = Vec::new();
+        let mut last = Kept::default();
+        let mut lacks_blocks = false;
+        let mut is_certain = true;
+        for part in parts {
+            let mut blocks = prompt.needed_for(part.usable.clone());
+            let needed = count(blocks.len());
+            // Blocks after the checkpoint show the next prompt where it branches, so that it stores a tail there.
+            blocks.extend(&prompt.blocks[*part.usable.end()..part.blocks]);
+            blocks.truncate(KeepRequest::BLOCKS_MAX);
+            if evidence == Evidence::InMemory {
+                // A node of an older release does not say. It is asked to keep the blocks nevertheless.
+                match self.stored(prompt, &blocks).await {
+                    Some(stored) => {
+                        lacks_blocks |= stored < blocks.len();
+                        blocks.truncate(stored);
+                    }
+                    None => is_certain = false,
                 }
             }
-        });
+            let request = request(prompt, &blocks, part.for_at_least, Some(elsewhere));
+            last = self.nodes.call::<Keep>(&prompt.node, &request).await?;
+            let lacks_tail = prompt.rule.has_tails() && last.blocks < needed;
+            kept.push(if lacks_tail { 0 } else { last.blocks.min(count(*part.usable.start())) });
+        }
+        self.ledger.note(prompt.owner, &prompt.node, last.promised);
+        let promised = last.promised.saturating_add(elsewhere);
+        Ok(is_certain.then_some(Promised { kept, lacks_blocks, promised, budget: last.budget }))
+    }
+
+    /// How many of these leading blocks the prompt's node has in memory.
+    async fn stored(&self, prompt: &StoredPrompt, blocks: &[BlockHash]) -> Option<usize> {
+        let request = StoredRequest { contract: prompt.contract, blocks: blocks.to_vec() };
+        Some(self.nodes.call::<AskStored>(&prompt.node, &request).await.ok()?.0 as usize)
+    }
+
+    /// Asks nodes, unless too many requests are in flight.
+    async fn counted<T>(&self, asking: impl Future<Output = Result<T, String>>) -> Option<T> {
+        let Some(_permit) = self.nodes.begin() else {
+            self.counts.skipped.inc();
+            return None;
+        };
+        let answer = asking.await;
+        match &answer {
+            Ok(_) => self.counts.told.inc(),
+            Err(reason) => {
+                self.counts.failed.inc();
+                debug!("cannot ask a node to keep a prompt: {reason}");
+            }
+        }
+        answer.ok()
     }
 }
 

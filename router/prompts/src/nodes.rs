@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use weft_service::run::chain;
-use weft_transport::{Fabric, Target};
+use weft_transport::{Fabric, Subscription, Target};
 use weft_types::rpc::Method;
 use weft_types::{NodeId, Role, Roster};
 
@@ -28,6 +28,16 @@ impl Nodes {
         Self { fabric, rosters, permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)) }
     }
 
+    /// The same, with at most so many messages in flight.
+    #[must_use]
+    pub fn with_limit(self, in_flight: usize) -> Self {
+        Self { permits: Arc::new(Semaphore::new(in_flight)), ..self }
+    }
+
+    pub(crate) fn rosters(&self) -> watch::Receiver<Arc<Roster>> {
+        self.rosters.clone()
+    }
+
     pub(crate) fn roster(&self) -> Arc<Roster> {
         Arc::clone(&self.rosters.borrow())
     }
@@ -38,9 +48,32 @@ impl Nodes {
     }
 
     pub(crate) async fn call<M: Method>(&self, node: &NodeId, request: &M::Request) -> Result<M::Response, String> {
+        self.call_waiting::<M>(node, request, Duration::ZERO).await
+    }
+
+    /// Calls a node that may `wait` before it answers.
+    pub(crate) async fn call_waiting<M: Method>(
+        &self,
+        node: &NodeId,
+        request: &M::Request,
+        wait: Duration,
+    ) -> Result<M::Response, String> {
+        let answer = self.fabric.call::<M>(&self.target(node)?, request, WITHIN + wait).await;
+        answer.map_err(|error| format!("{node}: {}", chain(&error)))
+    }
+
+    pub(crate) async fn subscribe<M: Method>(
+        &self,
+        node: &NodeId,
+        request: &M::Request,
+    ) -> Result<Subscription<M::Response>, String> {
+        let subscription = self.fabric.subscribe::<M>(&self.target(node)?, request, WITHIN).await;
+        subscription.map_err(|error| format!("{node}: {}", chain(&error)))
+    }
+
+    fn target(&self, node: &NodeId) -> Result<Target, String> {
         let addr = self.roster().nodes.get(node).map(|spec| spec.fabric);
         let addr = addr.ok_or_else(|| format!("node {node} is gone"))?;
-        let target = Target { addr, role: Role::Node, name: Some(node.name().clone()) };
-        self.fabric.call::<M>(&target, request, WITHIN).await.map_err(|error| format!("{node}: {}", chain(&error)))
+        Ok(Target { addr, role: Role::Node, name: Some(node.name().clone()) })
     }
 }

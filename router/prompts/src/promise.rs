@@ -1,16 +1,19 @@
 //! What a client asks to have kept of its prompt, and what came of it.
 
 use std::ops::RangeInclusive;
-use std::sync::OnceLock;
 use std::time::Duration;
 
+use weft_types::BlockSize;
+
 /// Parts of a prompt that a client asks to have kept, and what became of it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Promise {
     /// The longest time first; each following part is longer.
     pub parts: Vec<PromisedPart>,
-    /// Set once the node has answered.
-    pub answer: OnceLock<Promised>,
+    /// Size of the blocks.
+    pub block_size: BlockSize,
+    /// What the node has answered.
+    pub answer: Promised,
 }
 
 /// The beginning of a prompt, up to a block.
@@ -29,6 +32,8 @@ pub struct PromisedPart {
 pub struct Promised {
     /// Number of usable blocks for each part.
     pub kept: Vec<u32>,
+    /// Whether some blocks are not kept because the engine has not stored them.
+    pub lacks_blocks: bool,
     /// Blocks that are kept for the tenant by now, at any node.
     pub promised: u32,
     /// Blocks that the tenant may have.

@@ -1,9 +1,9 @@
 //! Reads the prompt in a request's body, and finds how much of it is cached where.
 
+mod by_engine;
 mod panics;
 mod readers;
 mod surface;
-mod under_key;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,40 +22,48 @@ use weft_engines::residency::{Holdings, OnNode, Residency};
 use weft_events::SentPrompt;
 use weft_policy::{Candidate, Considered, Fleet, Terms};
 use weft_tokens::{ModelFiles, TokensError};
-use weft_types::{BlockHash, BlockSize, EndpointId, IndexKey, NodeId, Owner};
+use weft_types::{BlockHash, BlockSize, EndpointId, IndexKey, NodeId, Owner, RequestTag};
 
+pub use self::by_engine::{FoundBy, TokenScale};
 use self::panics::Panics;
 use self::readers::Readers;
 pub use self::surface::Surface;
-use self::under_key::UnderKey;
 use crate::caller::Caller;
-use crate::content::Outline;
+use crate::content::{BYTES_A_TOKEN, Outline};
+use crate::conversations::Recalled;
 use crate::fingerprints::Fingerprints;
 use crate::history::{self, History};
-use crate::keeper::StoredPrompt;
 use crate::prefetch_hints::Hint;
-use crate::promise::Promise;
-use crate::retention::Retention;
 use crate::scan::{BadRequest, Scan};
 use crate::sessions::Sessions;
+use crate::tracker::{Tracked, Tracker};
+use crate::under_key::UnderKey;
 
 /// A prompt, with what the policy needs to know about it.
 #[derive(Debug, Default)]
 pub struct Prompt {
     /// Number of tokens, counted or estimated.
     pub tokens: u32,
-    /// The tokens were counted by a tokenizer, and the index was asked.
+    /// The tokens were counted by a tokenizer.
     pub counted: bool,
+    /// How it was looked up.
+    pub found_by: FoundBy,
     /// There is a tokenizer, but the body is larger than [`Prompts::READ_BYTES_MAX`].
     pub too_large: bool,
-    /// Fingerprints of how it begins.
+    /// Its content, by which history and sessions know it.
+    pub outline: Arc<Outline>,
+    /// Fingerprints of its tokens if they were counted, and otherwise of its content.
     pub fingerprints: Fingerprints,
     /// Body of a request that has one endpoint compute the prompt before another answers; empty if none would.
     pub prefill: Bytes,
     /// The endpoint that did so, if one did.
     pub handed_over: Option<HandedOver>,
-    /// Its blocks under each of [`Model::keys`]; empty where its tokens are not known.
-    under: Vec<UnderKey>,
+    /// Its blocks under each of [`Model::keys`], as far as they are known.
+    under: Vec<Option<UnderKey>>,
+    /// The earlier request that it has the most in common with, under each key; empty if engines are not asked.
+    recalled: Vec<Option<Recalled>>,
+    /// The beginning whose blocks are an engine's, in the history's measure and in tokens.
+    known: (u32, u32),
     /// Salt of its blocks, if that is not the caller's own: the prompt begins with a public prefix.
     pub salt: Option<String>,
     /// The whole prompt, if the index has a use for it.
@@ -80,18 +88,13 @@ pub struct HandedOver {
 }
 
 impl Prompt {
-    /// English text has about 4 bytes a token; only used where there is no tokenizer to ask.
-    const BYTES_A_TOKEN: usize = 4;
-
-    fn by_size(seed: u64, scan: &Scan<'_>) -> Self {
-        let outline = Outline::of(seed, scan);
-        let fingerprints = outline.fingerprints.clone();
+    fn by_size(outline: &Outline, scan: &Scan<'_>) -> Self {
         let bytes = match outline.size() {
             // The prompt is in other members, as for `/rerank`: the whole body stands for it.
             0 => scan.text_bytes,
             bytes => bytes,
         };
-        Self { tokens: Self::tokens_by_size(bytes), fingerprints, ..Self::default() }
+        Self { tokens: Self::tokens_by_size(bytes), fingerprints: outline.fingerprints.clone(), ..Self::default() }
     }
 
     /// A prompt that was tokenised, with how much of it is cached where, as far as the caller may use it.
@@ -102,7 +105,7 @@ impl Prompt {
             .keys
             .iter()
             .map(|key| UnderKey::new(&key.with_salt(salt.as_deref().unwrap_or(caller.salt())), tokens, residency));
-        let under = under.collect();
+        let under = under.map(Some).collect();
         let fingerprints = Fingerprints::of_tokens(seed, tokens);
         let stores = |served: &Served| served.node.is_some() && served.endpoint.prefill_role == PrefillRole::ForOthers;
         let is_long = count(tokens.len()) >= Fleet::HANDED_OVER_MIN;
@@ -117,6 +120,7 @@ impl Prompt {
         Self {
             tokens: count(tokens.len()),
             counted: true,
+            found_by: FoundBy::Tokenizer,
             fingerprints,
             prefill,
             under,
@@ -128,7 +132,7 @@ impl Prompt {
 
     /// Estimated number of tokens in so many bytes of text.
     pub fn tokens_by_size(bytes: usize) -> u32 {
-        count(bytes / Self::BYTES_A_TOKEN)
+        count(bytes / BYTES_A_TOKEN)
     }
 
     /// Leading tokens in an endpoint's device memory; `None`: what the endpoint was sent has to stand for them, since
@@ -138,7 +142,7 @@ impl Prompt {
         if tokens > 0 {
             served.endpoint.note_reported();
         }
-        (served.endpoint.is_reported() && !self.is_misread).then_some(tokens)
+        (served.endpoint.is_reported() && self.is_indexed_for(served)).then_some(tokens)
     }
 
     /// Leading tokens that the index lists in an endpoint's device memory.
@@ -148,14 +152,14 @@ impl Prompt {
 
     /// Tokens of the longest prefix whose blocks a node has, if no node has the tails that a hit of them needs; else 0.
     pub fn tokens_without_tail(&self) -> u32 {
-        let ranges = self.under.iter().map(|under| under.holdings.without_tail());
+        let ranges = self.under.iter().flatten().map(|under| under.holdings.without_tail());
         ranges.filter(|range| !range.is_empty()).map(|range| range.end).max().unwrap_or(0)
     }
 
     /// Index key of the last block that an endpoint reports for this prompt. With a lookahead, a block may only be
     /// reported when the next one is full.
     pub fn last_block(&self, served: &Served) -> Option<IndexKey> {
-        let under = self.under(served)?;
+        let under = self.under(served).filter(|_| self.found_by == FoundBy::Tokenizer)?;
         under.blocks.iter().nth_back(usize::from(under.rule.lookahead() > 0)).map(BlockHash::index_key)
     }
 
@@ -178,7 +182,7 @@ impl Prompt {
     }
 
     fn under(&self, served: &Served) -> Option<&UnderKey> {
-        self.under.get(served.key?)
+        self.under.get(served.key?)?.as_ref()
     }
 
     /// A hint about the blocks that an endpoint is expected to ask its node for, except those in the node's memory;
@@ -204,24 +208,15 @@ impl Prompt {
         let node = served.node.clone()?;
         let contract = served.contract?;
         let under = self.under(served)?;
-        let end = blocks.end;
-        let wanted = under.blocks.get(blocks).filter(|blocks| !blocks.is_empty())?;
+        let end = blocks.end.min(under.blocks.len());
+        let wanted = under.blocks.get(blocks.start..end).filter(|blocks| !blocks.is_empty())?;
         let blocks = [&under.rule.slots(&under.blocks, end..=end), wanted].concat();
         Some(Hint { node, contract, blocks, owner: Owner::of_salt(caller.salt()), peers })
     }
 
-    /// The blocks of the prompt at the node of an endpoint that gets it; `None`: there are none.
-    pub fn stored(&self, model: &Model, served: &Served, caller: &Caller) -> Option<StoredPrompt> {
-        let key = model.keys.get(served.key?)?;
-        let under = self.under(served).filter(|_| !key.is_of_offloading_tier())?;
-        Some(StoredPrompt {
-            node: served.node.clone()?,
-            contract: served.contract?,
-            owner: Owner::of_salt(caller.salt()),
-            blocks: under.blocks.as_slice().into(),
-            rule: under.rule.clone(),
-        })
-        .filter(|stored| !stored.blocks.is_empty())
+    /// Whether an engine should be asked which blocks it makes of it.
+    pub fn is_tracked(&self) -> bool {
+        !self.recalled.is_empty()
     }
 
     /// The endpoints of the model. Those that `except` returns true for are not usable. `held`: leading tokens in the
@@ -263,6 +258,8 @@ pub struct Prompts {
     pub history: Arc<History>,
     /// `None` without a fabric, since there are no nodes to keep anything.
     pub sessions: Option<Sessions>,
+    /// `None` without a fabric, too.
+    pub tracker: Option<Arc<Tracker>>,
     readers: Readers,
     panics: Arc<Panics>,
     /// Permits for the readers. Requests wait for these, since they could not give up waiting in the readers' own
@@ -272,9 +269,10 @@ pub struct Prompts {
     large: Arc<Semaphore>,
     /// Timeout for these permits: a cache hit is not worth more of a request's time.
     turn_within: Duration,
-    /// Seed of all fingerprints of this process; `None`: it is derived from model and caller, as other routers need the
-    /// same.
-    seed: Option<u64>,
+    /// Seed of this process's own fingerprints.
+    seed: u64,
+    /// Other routers need the same fingerprints of content, so that their seed is derived from model and caller.
+    is_shared: bool,
     /// Prompts are not tokenised, even if there is a tokenizer.
     approximate: bool,
 }
@@ -309,19 +307,22 @@ impl Prompts {
             residency,
             history,
             sessions,
+            tracker: None,
             readers: Readers::new(threads),
             panics: Arc::new(Panics::register(registry)),
             turns: Arc::new(Semaphore::new(threads)),
             large: Arc::new(Semaphore::new(Self::LARGE_BYTES_MAX as usize)),
             turn_within: Self::TURN_WITHIN,
-            seed: (!shared).then(rand::random),
+            seed: rand::random(),
+            is_shared: shared,
             approximate,
         }
     }
 
-    /// Seed of the fingerprints of a caller's prompts.
-    fn seed(&self, model: &Model, caller: &Caller) -> u64 {
-        self.seed.unwrap_or_else(|| history::space(&model.name, caller))
+    /// The same, with engines being asked for the blocks of prompts.
+    #[must_use]
+    pub fn with_tracker(self, tracker: Option<Tracker>) -> Self {
+        Self { is_shared: self.is_shared || tracker.is_some(), tracker: tracker.map(Arc::new), ..self }
     }
 
     /// An endpoint is about to get a prompt.
@@ -343,22 +344,21 @@ impl Prompts {
 
     /// Looks up again how much of a prompt is cached where.
     pub fn look_again(&self, prompt: &mut Prompt) {
-        for under in &mut prompt.under {
+        for under in prompt.under.iter_mut().flatten() {
             under.look_up(&*self.residency);
         }
     }
 
-    /// Has the node of an endpoint keep parts of a prompt because its client asks for it; `None`: it asks for nothing.
-    pub fn promise(
+    /// Tracks a prompt that an endpoint gets with this `tag`; `None`: it has no node that could tell.
+    pub fn track(
         &self,
         prompt: &Prompt,
+        model: &Model,
         served: &Served,
-        stored: &StoredPrompt,
-        retentions: &[Retention],
-    ) -> Option<Arc<Promise>> {
-        let under = prompt.under(served)?;
-        let checkpoint = |blocks| under.checkpoint(blocks, &stored.node, &*self.residency);
-        self.sessions.as_ref()?.promise(stored, retentions, checkpoint)
+        caller: &Caller,
+        tag: Option<RequestTag>,
+    ) -> Option<Tracked> {
+        Some(self.tracker.as_ref()?.track(prompt.job(model, served, caller, tag, &self.residency)?))
     }
 
     /// Whether the index has a block in the device memory of an endpoint; `None`: it cannot tell.
@@ -368,7 +368,7 @@ impl Prompts {
 
     /// The prompt of a request, with how much of it is cached where, as far as the caller may use it.
     ///
-    /// A prompt that cannot be tokenised here is routed by its size; one that no engine would take is refused.
+    /// Only token ids that would crash an engine are refused: whatever else is not understood here is left to it.
     pub async fn read(
         &self,
         surface: Surface,
@@ -386,10 +386,16 @@ impl Prompts {
             Some(files) => self.tokenise(surface, model, files, body, caller).await?,
             None => None,
         };
-        let Some(mut prompt) = read else {
-            return Ok(Prompt { too_large, ..Prompt::by_size(self.seed(model, caller), scan) });
-        };
-        prompt.is_misread = self.history.was_misread(history::space(&model.name, caller), &prompt.fingerprints);
+        let space = history::space(&model.name, caller);
+        let outline = Outline::of(if self.is_shared { space } else { self.seed }, scan);
+        let mut prompt = read.unwrap_or_else(|| Prompt { too_large, ..Prompt::by_size(&outline, scan) });
+        prompt.is_misread = prompt.counted && self.history.was_misread(space, &outline.fingerprints);
+        let has_prompt = surface.has_prompt() && !outline.ends.is_empty();
+        prompt.outline = Arc::new(outline);
+        if let Some(tracker) = self.tracker.as_ref().filter(|_| has_prompt && !self.approximate) {
+            let is_text = matches!(surface, Surface::Completion | Surface::Tokens);
+            prompt.recall(model, is_text, &tracker.conversations, &*self.residency);
+        }
         Ok(prompt)
     }
 
@@ -401,7 +407,7 @@ impl Prompts {
         body: &Bytes,
         caller: &Arc<Caller>,
     ) -> Result<Option<Prompt>, BadRequest> {
-        let seed = self.seed(model, caller);
+        let seed = self.seed;
         let inline = if files.is_fast() { Self::INLINE_BYTES_MAX } else { Self::INLINE_SLOW_BYTES_MAX };
         if body.len() <= inline {
             let tokens = read(surface, model, files, body, &self.panics)?;
@@ -468,12 +474,8 @@ fn read(
     let Some(tokens) = panics.contain(&model.name, || tokenise(files, body)) else { return Ok(None) };
     match tokens {
         Ok(tokens) => Ok(Some(tokens)),
-        // Clients of the other APIs expect errors in other formats, which the engine knows.
-        Err(error)
-            if error.is_bad_request() && matches!(surface, Surface::Chat | Surface::Completion | Surface::Tokens) =>
-        {
-            Err(BadRequest(error.to_string()))
-        }
+        // SGLang 0.5.23 crashes on these.
+        Err(error @ TokensError::UnknownToken { .. }) => Err(BadRequest(error.to_string())),
         Err(error @ TokensError::Tokenizer(_)) => {
             tracing::warn!(model = %model.name, "cannot tokenise a prompt, so it is routed by load: {error}");
             Ok(None)

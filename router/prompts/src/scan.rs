@@ -52,6 +52,8 @@ pub struct Scan<'a> {
     pub(crate) cache_control: Option<&'a [u8]>,
     /// Value of `prompt_cache_options`.
     pub(crate) cache_options: Option<&'a [u8]>,
+    /// The prompt is in a member of SGLang's `/generate`.
+    pub(crate) is_sglangs_own: bool,
     /// The body has `kv_transfer_params`.
     pub(crate) has_transfer_params: bool,
     /// Value of `prompt_cache_key`: a client's name for requests that begin alike.
@@ -204,7 +206,10 @@ impl<'a> Walk<'a> {
                     "messages" | "prompt" | "input" => scan.prompt[2] = value,
                     // These are the prompt of `/generate` and `/inference/v1/generate`. In `/v1/responses`, `text` is an
                     // object, and not the prompt.
-                    "text" | "input_ids" | "token_ids" if matches!(value, [b'"' | b'[', ..]) => scan.prompt[2] = value,
+                    "text" | "input_ids" | "token_ids" if matches!(value, [b'"' | b'[', ..]) => {
+                        scan.prompt[2] = value;
+                        scan.is_sglangs_own = name != "token_ids";
+                    }
                     "n" => scan.several |= is_several(value),
                     "priority" => scan.has_priority = !matches!(value, b"0" | b"null"),
                     "vllm_xargs" => scan.full_report = full_report(value, start),

@@ -3,8 +3,7 @@
 
 mod ahead;
 
-use std::ops::RangeInclusive;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -16,8 +15,6 @@ use self::ahead::Ahead;
 use crate::fingerprints::Fingerprints;
 use crate::keeper::{Keeper, StoredPrompt};
 use crate::prefetch_hints::{Hint, Hints};
-use crate::promise::{Promise, PromisedPart};
-use crate::retention::Retention;
 
 /// What is known of sessions that wait for a tool.
 #[derive(Debug)]
@@ -71,29 +68,6 @@ impl Sessions {
         self.keeper.expect(stored, expected.within);
         self.ahead.lock().add(now, expected.from, end, stored);
         Some(expected.within)
-    }
-
-    /// Has parts of a prompt kept because its client asks for it; `None`: it asks for nothing. `usable`:
-    /// [`PromisedPart::usable`] for a number of blocks.
-    pub(crate) fn promise(
-        &self,
-        stored: &StoredPrompt,
-        retentions: &[Retention],
-        usable: impl Fn(usize) -> RangeInclusive<usize>,
-    ) -> Option<Arc<Promise>> {
-        let all = stored.blocks.len();
-        let part = |retention: &Retention| {
-            // The end of the part is estimated: a block more is kept rather than one less.
-            let blocks = all.min((retention.share * all as f64).ceil() as usize);
-            PromisedPart { blocks, usable: usable(blocks), for_at_least: retention.for_at_least }
-        };
-        let parts: Vec<_> = retentions.iter().map(part).collect();
-        if parts.is_empty() {
-            return None;
-        }
-        let promise = Arc::new(Promise { parts, answer: OnceLock::new() });
-        self.keeper.promise(stored.clone(), Arc::clone(&promise));
-        Some(promise)
     }
 
     /// For another router, as [`Pauses::events_after`].

@@ -1,41 +1,55 @@
 //! A prompt under one model key: its blocks, and who can make a hit of how many.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use weft_engines::residency::{Holdings, Residency};
 use weft_types::{BlockHash, BlockHasher, BlockSize, HitRule, ModelKey, NodeId};
 
 /// A prompt, hashed under one of the model's keys.
 #[derive(Debug)]
-pub(super) struct UnderKey {
+pub(crate) struct UnderKey {
     /// With tails, only the blocks before the last token: an engine computes that, and cannot go back from a later state.
-    pub(super) blocks: Vec<BlockHash>,
-    pub(super) rule: HitRule,
-    pub(super) holdings: Holdings,
+    pub(crate) blocks: Vec<BlockHash>,
+    pub(crate) rule: HitRule,
+    pub(crate) holdings: Holdings,
+    /// The blocks of the router's own tokens, if they are known to be wrong, and `blocks` are an engine's.
+    pub(crate) refuted: Option<Arc<[BlockHash]>>,
     block_size: BlockSize,
 }
 
 impl UnderKey {
     /// Hashes a prompt, and looks it up.
-    pub(super) fn new(key: &ModelKey, tokens: &[u32], residency: &dyn Residency) -> Self {
+    pub(crate) fn new(key: &ModelKey, tokens: &[u32], residency: &dyn Residency) -> Self {
+        let count = u32::try_from(tokens.len()).unwrap_or(u32::MAX);
+        Self::of_blocks(key, BlockHasher::new(key).prefix(tokens), count, residency)
+    }
+
+    /// Looks up the leading blocks of a prompt of so many `tokens`.
+    pub(crate) fn of_blocks(
+        key: &ModelKey,
+        mut blocks: Vec<BlockHash>,
+        tokens: u32,
+        residency: &dyn Residency,
+    ) -> Self {
         let rule = key.hit_rule();
-        let mut blocks = BlockHasher::new(key).prefix(tokens);
         if rule.has_tails() {
-            blocks.truncate(tokens.len().saturating_sub(1) / key.block_tokens.tokens());
+            blocks.truncate(tokens.saturating_sub(1) as usize / key.block_tokens.tokens());
         }
-        let mut under = Self { blocks, rule, holdings: Holdings::default(), block_size: key.block_tokens };
+        let mut under =
+            Self { blocks, rule, holdings: Holdings::default(), refuted: None, block_size: key.block_tokens };
         under.look_up(residency);
         under
     }
 
     /// Looks up how much of the prompt is cached where.
-    pub(super) fn look_up(&mut self, residency: &dyn Residency) {
+    pub(crate) fn look_up(&mut self, residency: &dyn Residency) {
         self.holdings = self.holdings_of(&self.blocks, residency);
     }
 
     /// Tokens of which an engine can make a hit if it has the blocks of so many. It keeps tails where it stores them, so
     /// that nodes show where it has none.
-    pub(super) fn usable_on_device(&self, tokens: u32) -> u32 {
+    pub(crate) fn usable_on_device(&self, tokens: u32) -> u32 {
         let without_tail = self.holdings.without_tail();
         let blocks = self.blocks_of(tokens).min(self.blocks.len());
         match without_tail.end > 0 && blocks <= self.blocks_of(without_tail.end) {
@@ -45,7 +59,7 @@ impl UnderKey {
     }
 
     /// Where a node will have the last checkpoint among so many leading blocks, once its engine has computed the prompt.
-    pub(super) fn checkpoint(&self, blocks: usize, node: &NodeId, residency: &dyn Residency) -> RangeInclusive<usize> {
+    pub(crate) fn checkpoint(&self, blocks: usize, node: &NodeId, residency: &dyn Residency) -> RangeInclusive<usize> {
         if !self.rule.has_tails() {
             return blocks..=blocks;
         }

@@ -66,7 +66,7 @@ function explained(one) {
   const happened = one.happened;
   const reused = happened.hit_tokens === null ? "reused tokens not reported" : `${count(happened.hit_tokens)} tokens not computed`;
   const facts = [
-    ["prompt", `${count(one.prompt.tokens)} tokens${one.prompt.counted ? "" : ", estimated from its size"}`],
+    ["prompt", `${count(one.prompt.tokens)} tokens${one.prompt.counted ? "" : ", estimated from its size"}${one.prompt.found_by === "engine" ? "; looked up by the engine's blocks of an earlier request" : ""}`],
     ["index", one.index_age_seconds === null ? "none" : `${time(one.index_age_seconds)} old`],
     ["expected", `${count(one.predicted.hit_tokens)} tokens not computed, first token after ${time(one.predicted.ttft_seconds)}`],
     ...session(one.session),

@@ -1,7 +1,14 @@
 //! The hottest prefixes: a tree of the runs of chunks that the last prompts share.
 
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
+
 use serde::Serialize;
 use weft_prompts::fingerprints::Fingerprints;
+
+/// Scrambles the fingerprints that are shown. Routers derive those of a caller without a salt from the content alone, so
+/// that anybody could confirm a guess.
+static SHOWN: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// A prompt, as the tree needs it. Sorted, prompts that begin alike are neighbours; those of different models or
 /// tenants share nothing.
@@ -59,7 +66,7 @@ fn branch(way: &[Prompt<'_>], from: usize, levels: usize) -> Branch {
     Branch {
         model: first.model.to_owned(),
         tenant: first.tenant.to_owned(),
-        print: format!("{:016x}", first.chunks[to - 1]),
+        print: format!("{:016x}", SHOWN.hash_one(first.chunks[to - 1])),
         from_tokens: Fingerprints::tokens_of(from),
         to_tokens: Fingerprints::tokens_of(to),
         prompts: way.len(),

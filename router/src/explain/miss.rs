@@ -16,7 +16,7 @@ use super::{Attempt, Caches, Entry, Record};
 /// One reason why tokens of a prompt were not reused.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Miss {
-    /// The prompt was not tokenised, so that the index was not searched for it.
+    /// The prompt was not tokenised, and its engine does not tell its blocks.
     NotCounted,
     /// The same, since the body was too large for the tokenizer.
     TooLarge,
@@ -96,9 +96,9 @@ impl Miss {
     fn says(&self) -> String {
         match self {
             Self::NotCounted => {
-                "the router could not tokenise this prompt, so it was not looked up in the index: `models` has no \
-                 tokenizer or no chat template for the model, or not the engines' (`weft doctor` reports this), or \
-                 only the engine can process the prompt, as with images"
+                "the router could not tokenise this prompt, and the engine did not tell its blocks, so they cannot be \
+                 looked up in the index. An engine tells them if it has a node and weft's connector, both of this release. \
+                 For other engines, `models` needs their tokenizer and chat template (`weft doctor` reports this)"
                     .to_owned()
             }
             Self::TooLarge => format!(
@@ -212,7 +212,7 @@ impl Why {
 pub(super) fn diagnose(record: &Entry, earlier: &[Entry]) -> Vec<Miss> {
     let record = record.lock();
     let Some((attempt, failed)) = record.attempts.split_last() else { return Vec::new() };
-    let full = record.prompt.fingerprints.tokens();
+    let full = record.prompt.tokens_of(record.prompt.fingerprints.tokens());
     let more = |tokens: u32, than: u32| {
         record.prompt.reusable_tokens(tokens) >= than.saturating_add(Fingerprints::CHUNK_TOKENS)
     };
@@ -269,6 +269,7 @@ pub(super) fn diagnose(record: &Entry, earlier: &[Entry]) -> Vec<Miss> {
                 misses.extend(other_tokens(&record, attempt));
                 misses.push(unlisted(&record, listed, earlier));
             }
+            false if record.is_announced => misses.push(unlisted(&record, listed, earlier)),
             false if record.prompt.too_large => misses.push(Miss::TooLarge),
             false => misses.push(Miss::NotCounted),
         }
@@ -301,10 +302,10 @@ fn unlisted(record: &Record, listed: u32, earlier: &[Entry]) -> Miss {
         let other = entry.lock();
         // An engine did not compute a prompt that it did not accept.
         let was_refused = matches!(other.ended, Some((Outcome::Declined | Outcome::Refused | Outcome::Failed, _)));
-        if other.model != record.model || !other.prompt.counted || was_refused {
+        if other.model != record.model || other.prompt.counted != record.prompt.counted || was_refused {
             continue;
         }
-        let common = record.prompt.fingerprints.common_tokens(&other.prompt.fingerprints);
+        let common = record.prompt.tokens_of(record.prompt.fingerprints.common_tokens(&other.prompt.fingerprints));
         if other.prompt.space != record.prompt.space {
             theirs = theirs.max((common, other.tenant == record.tenant));
             continue;

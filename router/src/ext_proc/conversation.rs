@@ -20,6 +20,7 @@ use weft_engines::endpoint::{DATA_RANK_HEADER, Endpoint, PrefillRole, TURN_HEADE
 use weft_engines::models::Served;
 use weft_engines::upstream::{Bodies, is_decided_here};
 use weft_prompts::scan::Scan;
+use weft_prompts::tag::Tagged;
 use weft_types::{EndpointId, Name, TenantId};
 
 use self::answer::ResponseHandler;
@@ -79,6 +80,7 @@ struct Picked {
     routing: Routing,
     endpoint: Arc<Endpoint>,
     takes_salt: bool,
+    tagged: Option<Tagged>,
     /// Value of [`TURN_HEADER`].
     turn: Option<HeaderValue>,
     /// Addresses that the gateway is to try in this order, the pick first.
@@ -221,6 +223,7 @@ fn pick(
     exchange.begin_wait(&routing.model, [Some(&picked.served.endpoint), None], &picked.terms);
     let endpoint = Arc::clone(&picked.served.endpoint);
     let takes_salt = picked.served.takes_salt;
+    let tagged = picked.tagged;
     let turn = gateway.turn(&routing, &picked.terms);
     // A fallback gets the same body and headers as the pick. These have the salt, which some endpoints must not get,
     // the number of the data-parallel rank, and the API key: so a fallback has to agree with the pick in all three.
@@ -234,12 +237,14 @@ fn pick(
     let sockets = endpoint.socket().into_iter().chain(others.iter().filter_map(like).take(FALLBACKS));
     let destinations = sockets.map(|socket| socket.to_string()).collect::<Vec<_>>().join(",");
     drop(picked);
-    Ok(Picked { endpoint, takes_salt, turn, destinations, routing })
+    Ok(Picked { endpoint, takes_salt, tagged, turn, destinations, routing })
 }
 
 /// Tells the gateway which endpoint was picked, and sends it the headers and the body for that endpoint.
 async fn hand_on(gateway: &Gateway, asked: &Asked, picked: &Picked, tx: &ResponseSender) -> Result<(), Status> {
     let body = picked.routing.bodies.of(picked.takes_salt);
+    let body =
+        picked.tagged.and_then(|tagged| tagged.member()).map_or_else(|| body.clone(), |member| body.with(&member));
     let mut headers = head_changes(gateway, asked, picked);
     if body.bytes() != asked.body_bytes {
         headers.set("content-length", &body.bytes().to_string());
@@ -281,6 +286,9 @@ fn head_changes(gateway: &Gateway, asked: &Asked, picked: &Picked) -> HeaderChan
             changes.set(name.as_str(), text);
             ours.insert(name, value);
         }
+    }
+    for (name, value) in picked.tagged.iter().flat_map(Tagged::headers) {
+        changes.set(name.as_str(), &value);
     }
     let theirs = &asked.head.headers;
     let mut left = theirs.clone();

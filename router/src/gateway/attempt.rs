@@ -21,7 +21,7 @@ use weft_engines::models::{Model, Served};
 use weft_engines::upstream::{Bodies, EngineRequest, EngineResponse, NoAnswer};
 use weft_prompts::caller::Caller;
 use weft_prompts::prompt::{Prompt, Surface};
-use weft_prompts::retention::Retention;
+use weft_prompts::tag::Tagging;
 use weft_types::EndpointId;
 
 use self::decide::Picked;
@@ -55,8 +55,8 @@ pub(crate) struct Routing {
     pub(crate) prompt: Prompt,
     /// Key in the history of the session that the caller named.
     pub(super) session: Option<u64>,
-    /// Parts of the prompt that the client asks to have kept.
-    pub(super) retentions: Vec<Retention>,
+    /// `None`: no engine is asked for the blocks of the prompt.
+    pub(super) tagging: Option<Tagging>,
     pub(crate) streamed: bool,
     /// Whether it may wait in the router while all engines are full.
     pub(super) may_be_held: bool,
@@ -235,7 +235,8 @@ impl<'r> Tries<'r> {
             gateway.keep_reasons(routing, picked, self.exchange);
             with_blocks = Box::pin(gateway.transfer(prefill, routing, request, self.exchange)).await;
         }
-        let request = with_blocks.as_deref().unwrap_or(request);
+        let changed = with_blocks.or_else(|| picked.tagged.map(|tagged| Box::new(tagged.on(request))));
+        let request = changed.as_deref().unwrap_or(request);
         self.exchange.begin_wait(&routing.model, [Some(&picked.served.endpoint), None], &picked.terms);
         let mut asked = pin!(gateway.upstream.ask(&picked.served.endpoint, picked.served.takes_salt, request));
         poll_fn(|cx| {

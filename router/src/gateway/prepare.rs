@@ -1,6 +1,6 @@
 //! Parses a request's headers and body, finds its model, and waits until the request may go to an engine.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use weft_prompts::caller::Caller;
 use weft_prompts::history;
 use weft_prompts::prompt::{Prompt, Surface};
 use weft_prompts::scan::{BadRequest, Scan};
+use weft_prompts::tag::{self, Tagging};
 
 use super::attempt::Routing;
 use super::context_length::fitting;
@@ -48,7 +49,8 @@ impl Gateway {
         let mut body = without_byte_order_mark(body);
         let mut scan = Scan::of(surface, headers, &body)?;
         let sender = Sender::of(&visit.caller, self.callers.know_tenants(), surface, &scan, &body)?;
-        let responses = StoredResponses::read(surface, &body, &visit.caller, &id)?;
+        let tag = LazyLock::new(tag::random);
+        let responses = StoredResponses::read(surface, &body, &visit.caller, || *tag)?;
         let may_serve = self.may_serve(visit, headers, &scan, &sender, responses.previous.as_deref()).await?;
         let has_choice = matches!(may_serve, MayServe::Isolating { .. });
         let number = OnceLock::new();
@@ -61,11 +63,8 @@ impl Gateway {
         }
         let prompt = self.prompts.read(surface, &model, &body, &scan, &sender.caller).await?;
         let model = fitting(model, &prompt);
-        let retentions = if self.prompts.sessions.is_some() {
-            weft_prompts::content::Outline::of(0, &scan).retentions
-        } else {
-            Vec::new()
-        };
+        let tagging =
+            prompt.is_tracked().then(|| Tagging::new(*tag, surface, headers, &scan, responses.name.is_some()));
         // Requests with the same key begin alike: they should go where the others went.
         let session = session.or(scan.cache_key);
         let salt = prompt.salt.as_deref().unwrap_or(sender.caller.salt());
@@ -76,7 +75,7 @@ impl Gateway {
             id,
             clients_id: clients_id(headers),
             session: session.map(|name| history::session(history::space(&model.name, &sender.caller), name)),
-            retentions,
+            tagging,
             // The first event of `/v1/responses` shows no speed: engines report failures in it, too, and may hold it back
             // until a whole message is generated.
             streamed: scan.stream && surface != Surface::Responses,

@@ -29,7 +29,7 @@ use weft_engines::models::{Model, Served};
 use weft_engines::upstream::NoAnswer;
 use weft_prompts::caller::Caller;
 use weft_prompts::prompt::Surface;
-use weft_types::Owner;
+use weft_types::{Owner, RequestTag};
 
 use super::Gateway;
 use super::model_query::model_for_request;
@@ -64,16 +64,21 @@ struct Said {
 }
 
 impl StoredResponses {
-    /// Reads the body of a request, of which only those to `/v1/responses` have any. `request`: the router's id for the
+    /// Reads the body of a request, of which only those to `/v1/responses` have any. `tag`: that of the
     /// request, with which the response's name ends.
-    pub(super) fn read(surface: Surface, body: &[u8], caller: &Caller, request: &str) -> Result<Self, Refusal> {
+    pub(super) fn read(
+        surface: Surface,
+        body: &[u8],
+        caller: &Caller,
+        tag: impl FnOnce() -> RequestTag,
+    ) -> Result<Self, Refusal> {
         if surface != Surface::Responses {
             return Ok(Self::default());
         }
         let Said { previous_response_id, input } = serde_json::from_slice(body)
             .map_err(|error| Refusal::BadRequest(format!("cannot read the body: {error}")))?;
         // Engines refuse a request without an `input`, so it needs no name.
-        let name = names_of(caller).filter(|_| input.is_some()).map(|names| format!("{names}{request}"));
+        let name = names_of(caller).filter(|_| input.is_some()).map(|names| format!("{names}{}", tag()));
         Ok(Self { previous: previous_response_id, name })
     }
 }

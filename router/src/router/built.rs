@@ -18,12 +18,14 @@ use weft_engines::residency::Residency;
 use weft_engines::tls::{GatewayCa, ServerTls, Trust};
 use weft_metadata_client::Follower;
 use weft_policy::{Fleet, Policy};
+use weft_prompts::conversations::Conversations;
 use weft_prompts::history::History;
 use weft_prompts::keeper::Keeper;
 use weft_prompts::nodes::Nodes;
 use weft_prompts::prefetch_hints::Hints;
 use weft_prompts::prompt::Prompts;
 use weft_prompts::sessions::Sessions;
+use weft_prompts::tracker::Tracker;
 use weft_service::telemetry::Telemetry;
 
 use super::loaded::Loaded;
@@ -92,6 +94,12 @@ impl Built {
         let nodes = |of: &Metadata| Nodes::new(of.fabric.clone(), rosters.clone());
         let hints = metadata.map(|of| Arc::new(Hints::new(nodes(of), metrics.overall.hints.clone())));
         let keeper = metadata.map(|of| Keeper::new(nodes(of), metrics.overall.keeps.clone()));
+        let tracker = metadata.zip(keeper.clone()).map(|(of, keeper)| {
+            let bytes = usize::try_from(config.conversation_bytes.bytes()).unwrap_or(usize::MAX);
+            let conversations = Conversations::new(bytes, &telemetry.registry);
+            let counts = metrics.overall.engine_prompts.clone();
+            Tracker::new(nodes(of).with_limit(Tracker::IN_FLIGHT_MAX), keeper, conversations, counts)
+        });
         let sessions = keeper.zip(hints.clone()).map(|(keeper, hints)| Sessions::new(keeper, hints));
         let admission = config.admission.clone();
         let tenant_max = config.limits.requests_per_tenant;
@@ -116,14 +124,17 @@ impl Built {
             lines: Lines::default(),
             quarantine: Quarantine::default(),
             hints,
-            prompts: Arc::new(Prompts::new(
-                residency,
-                Arc::clone(&history),
-                sessions,
-                config.policy == Policy::Approximate,
-                !config.routers.is_empty(),
-                &telemetry.registry,
-            )),
+            prompts: Arc::new(
+                Prompts::new(
+                    residency,
+                    Arc::clone(&history),
+                    sessions,
+                    config.policy == Policy::Approximate,
+                    !config.routers.is_empty(),
+                    &telemetry.registry,
+                )
+                .with_tracker(tracker),
+            ),
             history,
             upstream,
             metrics,
@@ -165,6 +176,9 @@ impl Built {
                 sessions.load_ahead().await;
             }
         }));
+        if let Some(tracker) = gateway.prompts.tracker.clone() {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(async move { tracker.follow().await }));
+        }
         let served = Arc::clone(&gateway);
         let pass_on = move |models| served.use_models(models);
         tokio::spawn(stop.clone().run_until_cancelled_owned(engines.run(pass_on)));

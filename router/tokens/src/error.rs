@@ -28,7 +28,15 @@ pub enum TokensError {
     /// A chat request for a model without a chat template.
     #[error("the model has no chat template: use /v1/completions, or add chat_template.jinja to its folder")]
     NoTemplate,
-    /// The request is invalid for every engine.
+    /// The prompt has a token id that the tokenizer does not produce.
+    #[error("unknown token id {id}: expected 0 to {last}")]
+    UnknownToken {
+        /// The highest id of the prompt.
+        id: u32,
+        /// The highest id of the tokenizer.
+        last: u32,
+    },
+    /// The request is invalid, as far as is known here.
     #[error("{0}")]
     Request(String),
     /// The model's chat template refuses the messages. An engine may use another template.
@@ -43,9 +51,9 @@ pub enum TokensError {
 }
 
 impl TokensError {
-    /// Whether the request itself is at fault, so that every engine would refuse it.
+    /// Whether the request itself is at fault, so that engines probably refuse it.
     #[must_use]
     pub fn is_bad_request(&self) -> bool {
-        matches!(self, Self::Request(_))
+        matches!(self, Self::Request(_) | Self::UnknownToken { .. })
     }
 }

@@ -228,9 +228,7 @@ impl ModelFiles {
     /// padding without a meaning.
     fn check(&self, highest: u32) -> Result<(), TokensError> {
         match self.vocabulary.saturating_sub(1) {
-            last if highest > last => {
-                Err(TokensError::Request(format!("unknown token id {highest}: expected 0 to {last}")))
-            }
+            last if highest > last => Err(TokensError::UnknownToken { id: highest, last }),
             _ => Ok(()),
         }
     }

@@ -10,7 +10,14 @@ use crate::table::Table;
 pub(super) fn text(explained: &Value) -> String {
     let mut out = String::new();
     let tenant = explained["tenant"].as_str().map(|tenant| format!(" of tenant {tenant}")).unwrap_or_default();
-    let counted = if explained["prompt"]["counted"] == true { "" } else { ", estimated from the prompt's size" };
+    let counted = match (explained["prompt"]["counted"] == true, explained["prompt"]["found_by"] == "engine") {
+        (true, false) => "",
+        (true, true) => {
+            " by the router's tokenizer; looked up by the engine's blocks of an earlier request, which differed"
+        }
+        (false, true) => ", estimated; looked up by the engine's blocks of an earlier request",
+        (false, false) => ", estimated from the prompt's size",
+    };
     let _ = writeln!(
         out,
         "request {}{tenant}, {} ago: {}, {} prompt tokens{counted}",

@@ -11,6 +11,7 @@ use weft_policy::{Ask, Candidate, Decision, Terms};
 use weft_prompts::fingerprints::Fingerprints;
 use weft_prompts::history;
 use weft_prompts::prefetch_hints::Hint;
+use weft_prompts::tag::Tagged;
 use weft_types::EndpointId;
 
 use super::{Gateway, Routing};
@@ -25,6 +26,8 @@ pub(crate) struct Picked<'r> {
     /// The endpoint's number in the history.
     number: Number,
     pub(crate) terms: Terms,
+    /// The tag that the request has to get; `None`: the engine would not announce it.
+    pub(crate) tagged: Option<Tagged>,
     /// Whether other endpoints were preferred to it, since it had been full or late.
     pub(super) was_avoided: bool,
     /// Leading chunks of the prompt that the endpoint was sent before; `None`: the history is not used for it, or has
@@ -76,7 +79,7 @@ impl Gateway {
         let terms = *decision.terms();
         let was_avoided = decision.considered[decision.picked].avoided_seconds > 0.0;
         let reasons = Some(Reasons { decision, guessed, at: now });
-        Some(Picked { served, number, terms, was_avoided, sent_before: None, reasons })
+        Some(Picked { served, number, terms, tagged: routing.tagged(served), was_avoided, sent_before: None, reasons })
     }
 
     /// Records where a request goes, and why, unless that is done. This can wait until the request was sent, so as not
@@ -85,17 +88,17 @@ impl Gateway {
         let Some(Reasons { decision, guessed, at }) = picked.reasons.take() else { return };
         picked.sent_before = self.write_down(routing, picked.served, picked.number);
         let sessions = self.prompts.sessions.as_ref();
-        let stored = sessions.and_then(|_| routing.prompt.stored(&routing.model, picked.served, &routing.caller));
-        let promise = |stored| self.prompts.promise(&routing.prompt, picked.served, stored, &routing.retentions);
+        let tag = picked.tagged.map(|tagged| tagged.tag);
         let to = SentTo {
             number: picked.number,
             overlap: decision.considered[decision.picked].overlap,
             terms: picked.terms,
-            sent_before: picked.sent_before.map(Fingerprints::tokens_of),
+            sent_before: picked
+                .sent_before
+                .map(|chunks| routing.prompt.scale().tokens(Fingerprints::tokens_of(chunks))),
             last_block: routing.prompt.last_block(picked.served),
             took: at - routing.body_read_at,
-            promise: stored.as_ref().and_then(promise),
-            stored,
+            tracked: self.prompts.track(&routing.prompt, &routing.model, picked.served, &routing.caller, tag),
             has_failed: false,
         };
         let caches = |endpoint: &EndpointId| Caches {
@@ -108,7 +111,7 @@ impl Gateway {
             sent.sent_again(to, attempt);
         } else {
             self.metrics.overall.decision.observe((at - routing.let_through).as_secs_f64());
-            let paused = sessions.and_then(|known| known.go_on(routing.space(), &routing.prompt.fingerprints));
+            let paused = sessions.and_then(|known| known.go_on(routing.space(), routing.content()));
             let record = Record { paused, ..routing.record(attempt, self.prompts.index_age()) };
             exchange.sent = Some(Box::new(SentRequest::new(to, record, &self.explain)));
         }
@@ -125,10 +128,10 @@ impl Gateway {
         let mut held: SmallVec<[_; 8]> = model.served.iter().map(|served| prompt.on_device(served)).collect();
         let mut guessed = Guessed::new();
         if held.contains(&None) {
-            let sent = self.history.leading_tokens(routing.space(), &prompt.fingerprints);
+            let sent = self.history.leading_tokens(routing.space(), routing.content());
             for (held, served) in held.iter_mut().zip(&model.served) {
                 if held.is_none() {
-                    let sent = sent(served.endpoint.number());
+                    let sent = prompt.scale().tokens(sent(served.endpoint.number()));
                     // Of a misread prompt, the index may still have the beginning.
                     *held = Some(served.endpoint.keeps(sent).max(prompt.listed_on_device(served)));
                     guessed.extend((sent > 0).then_some(&served.endpoint.id));
@@ -160,7 +163,7 @@ impl Gateway {
         }
         // A decoding SGLang has no prefix cache, unless it is configured to.
         let counts = is_guessed && served.endpoint.prefill_role != PrefillRole::Decodes;
-        let sent_before = counts.then(|| self.history.sent(routing.space(), &prompt.fingerprints, number));
+        let sent_before = counts.then(|| self.history.sent(routing.space(), routing.content(), number));
         if let Some(session) = session {
             self.history.set_session_endpoint(*session, number);
         }
@@ -170,7 +173,7 @@ impl Gateway {
     /// Corrects the history after an endpoint did not accept a prompt: it has only what it was sent before.
     pub(super) fn not_taken(&self, routing: &Routing, picked: &Picked<'_>) {
         if let Some(before) = picked.sent_before {
-            self.history.refused(routing.space(), &routing.prompt.fingerprints, picked.number, before);
+            self.history.refused(routing.space(), routing.content(), picked.number, before);
         }
     }
 
@@ -198,6 +201,18 @@ impl Routing {
         history::space(&self.model.name, &self.caller)
     }
 
+    /// The fingerprints by which the history knows the prompt.
+    fn content(&self) -> &Fingerprints {
+        &self.prompt.outline.fingerprints
+    }
+
+    /// The tag for an endpoint whose connector may announce the prompt's blocks.
+    fn tagged(&self, served: &Served) -> Option<Tagged> {
+        let key = &self.model.keys[served.key?];
+        let announces = served.node.is_some() && !key.is_of_offloading_tier();
+        self.tagging.filter(|_| announces && served.endpoint.prefill_role != PrefillRole::Decodes)?.for_key(key)
+    }
+
     /// The request as the policy needs it. `streamed`: the router will see its first token.
     pub(super) fn ask(&self, streamed: bool) -> Ask {
         let beginning = self.prompt.fingerprints.beginning(self.space());
@@ -210,11 +225,14 @@ impl Routing {
             space: self.space(),
             tokens: self.prompt.tokens,
             counted: self.prompt.counted,
+            found_by: self.prompt.found_by,
             too_large: self.prompt.too_large,
             is_misread: self.prompt.is_misread,
             tokens_without_tail: self.prompt.tokens_without_tail(),
             block_size: largest.unwrap_or(PromptSummary::BLOCK_UNKNOWN),
             fingerprints: self.prompt.fingerprints.clone(),
+            content: self.content().clone(),
+            scale: self.prompt.scale(),
         }
     }
 
@@ -247,6 +265,7 @@ impl Routing {
             ended: None,
             paused: None,
             waits: None,
+            is_announced: false,
         }
     }
 }

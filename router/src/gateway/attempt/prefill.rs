@@ -44,7 +44,7 @@ impl Gateway {
     /// Records that the computing endpoint is done and sends its blocks to the answering one.
     fn sends(&self, prefill: Prefill, routing: &Routing) -> HandedOver {
         let Prefill { computes, terms, .. } = &prefill;
-        self.history.sent(routing.space(), &routing.prompt.fingerprints, computes.endpoint.number());
+        self.history.sent(routing.space(), &routing.prompt.outline.fingerprints, computes.endpoint.number());
         let unsure = routing.prompt.tokens.saturating_sub(terms.computed_tokens);
         HandedOver { terms: Some(*terms), ..prefill.done(terms.computed_tokens, unsure) }
     }
