@@ -88,9 +88,9 @@ class Server:
 
 
 class SglangServer(Server):
-    """An SGLang that works as part of a pair, unless `mode` is `null`."""
+    """An SGLang that works as part of a pair, unless `mode` is `null`. `more` are additional settings."""
 
-    def __init__(self, model: Path, log: Path, address: str, mode: str) -> None:
+    def __init__(self, model: Path, log: Path, address: str, mode: str, more: dict | None = None) -> None:
         settings = {
             "model_path": str(model),
             "host": address,
@@ -104,7 +104,7 @@ class SglangServer(Server):
             "page_size": 32,
             "disaggregation_mode": mode,
             "disaggregation_transfer_backend": "nixl",
-        }
+        } | (more or {})
         flags = ["--disable-overlap-schedule", "--skip-server-warmup", "--enable-cache-report"]
         cores = ",".join(map(str, sorted(os.sched_getaffinity(0))))
         environment = {"SGLANG_CPU_OMP_THREADS_BIND": cores, "OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}

@@ -42,7 +42,7 @@ class Pages:
         """Count the leading pages that the node has, after it fetched what other nodes have."""
         if not keys:
             return 0
-        lookup = (client or self.client).lookup(self._hashes(keys, revision), self._settings.load_deadline)
+        lookup = (client or self.client).lookup(self.hashes(keys, revision), self._settings.load_deadline)
         try:
             lookup.wait(self._settings.load_deadline)
             return len(lookup) // self._width
@@ -76,8 +76,14 @@ class Pages:
     def read(self, key: str, revision: str | None) -> torch.Tensor | None:
         """Return the stored bytes of a page, if the node has them."""
         row = self._rows(1)[0]
-        loaded = self.client.load(self._hashes([key], revision), row.numpy(), self._settings.load_deadline)
+        loaded = self.client.load(self.hashes([key], revision), row.numpy(), self._settings.load_deadline)
         return row if loaded == self._width else None
+
+    def hashes(self, keys: list[str], revision: str | None) -> list[bytes]:
+        """Return the hashes of the slots of pages."""
+        contract, _, first = self._placement
+        hashes = self._slots_of(BlockHasher(first, revision=revision).named(key.encode() for key in keys))
+        return hashes if contract is first else BlockHasher(contract).named(hashes)
 
     def _load(self, hashes: list[bytes], pages: list[Pieces]) -> int:
         return self.client.load_pieces(hashes, [piece for page in pages for piece in page], self._settings.load_deadline)
@@ -97,12 +103,7 @@ class Pages:
             places = indices[begin * self.page_size : (begin + turn) * self.page_size]
             by_page = zip(*(pieces_of(pool, places) for pool in self.pools), strict=True)
             pages = [[piece for pieces in page for piece in pieces] for page in by_page]
-            yield self._hashes(keys[begin : begin + turn], revision), pages
-
-    def _hashes(self, keys: list[str], revision: str | None) -> list[bytes]:
-        contract, _, first = self._placement
-        hashes = self._slots_of(BlockHasher(first, revision=revision).named(key.encode() for key in keys))
-        return hashes if contract is first else BlockHasher(contract).named(hashes)
+            yield self.hashes(keys[begin : begin + turn], revision), pages
 
     def _slots_of(self, blocks: list[bytes]) -> list[bytes]:
         return blocks

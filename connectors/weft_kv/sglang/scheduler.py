@@ -45,8 +45,8 @@ class Observer:
     def __init__(self, scheduler: Any, hooks: Hooks, nonce: str, revision: str) -> None:
         self._scheduler = scheduler
         self._namespaces = Namespaces(scheduler, nonce)
-        self.on_request: Callable[[str | None], None] | None = None
-        """Gets each request's reason for not being shared. ``None`` while weft is off."""
+        self.on_request: Callable[[Any, str | None], None] | None = None
+        """Gets each request, and its reason for not being shared. ``None`` while weft is off."""
         self.weights = Weights(self._checksum, revision, has_computed=scheduler.forward_ct > 0)
         hooks.add(scheduler, "_request_dispatcher", before=self._before_message)
         hooks.add(scheduler, "_add_request_to_queue", before=self._before_request)
@@ -82,7 +82,7 @@ class Observer:
             # To read weights whose memory is released would end the process.
             if not updater.offload_tags and getattr(updater, "_session", None) is None:
                 self.weights.refresh()
-            on_request(reason)
+            on_request(request, reason)
 
     def _before_batch(self, *_arguments: Any) -> None:
         if self.on_request:

@@ -88,11 +88,11 @@ class Session:
         """Attach in the background."""
         threading.Thread(target=self._run, args=[on_error], name="weft-identity", daemon=True).start()
 
-    def access(self) -> Access | None:
+    def access(self, *, wait: bool = True) -> Access | None:
         """Return how the pages in SGLang's cache are named; ``None`` if they must be neither loaded nor stored."""
         with self._condition:
             epoch = self.weights.snapshot.epoch
-            if self._awaited != epoch and not self._condition.wait_for(self._current, self.settings.deadline):
+            if wait and self._awaited != epoch and not self._condition.wait_for(self._current, self.settings.deadline):
                 self._awaited = epoch
             decision = self._current()
             if decision is None or self._obstacle(decision) or (self._comparison and not self._comparison.verifier.trusts()):

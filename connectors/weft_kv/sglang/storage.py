@@ -182,6 +182,7 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         if self._scheduler is not None:
             self._observer = Observer(self._scheduler, self._hooks, ranks.nonce, settings.revision)
 
+        from weft_kv.sglang.announcer import Announcer
         from weft_kv.sglang.cache import Cache
         from weft_kv.sglang.engine import Engine
         from weft_kv.sglang.session import Session
@@ -191,7 +192,14 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         session = Session(self._config, settings, self._pools, engine, ranks, weights, self.counts)
         self._cache = Cache(session)
         if self._observer:
-            self._observer.on_request = session.count_request
+            announcer = Announcer(self._scheduler, session, self._hooks, names_pairs=engine.names_pairs)
+
+            def on_request(request: Any, reason: str | None) -> None:
+                session.count_request(reason)
+                if session.is_first:
+                    announcer.add_prompt(request)
+
+            self._observer.on_request = on_request
         session.start(self._turn_off)
 
     def _move_all(self, way: Callable[..., int], transfers: list[PoolTransfer]) -> dict[str, list[bool]]:

@@ -15,6 +15,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from weft_kv.vllm.announcement import Announcement
 from weft_kv.vllm.open_orders import OpenOrders
 from weft_kv.vllm.orders import LoadOrder, Orders
 from weft_kv.vllm.prefix import Prefix
@@ -67,6 +68,7 @@ class _Tracked:
     progress: Progress
     prefix: Prefix | None = None
     """``None`` until the node has said under which revision blocks are hashed."""
+    announcement: Announcement | None = None
     pending: _PendingLookup | None = None
     local: int = 0
     """Tokens that the engine had in its own cache when it last asked."""
@@ -175,6 +177,8 @@ class SchedulerHalf:
             # With recurrent states, vLLM's own hit may end within a block, of which connectors are not told.
             has_own_hit = tracked.local > 0 or any(group.is_state for group in self._plan.groups)
             tracked.is_pure = self.origins.admit(request, tracked.origin, has_own_hit=has_own_hit)
+        if tracked.announcement is None and (prefix := self._prefix(tracked)) is not None:
+            tracked.announcement = Announcement.of_prompt(self.client, prefix, is_saved=tracked.is_pure)
 
     def take_orders(self, scheduled: int) -> Orders:
         """Take the loads that were ordered since the last step. ``scheduled``: tokens that this step computes."""
@@ -220,6 +224,8 @@ class SchedulerHalf:
         tracked = self._requests.pop(request.request_id, None)
         if tracked is not None:
             tracked.release_lookup()
+            if tracked.announcement is not None:
+                tracked.announcement.end(tracked.progress.saved)
 
     def may_load(self, request: Request) -> bool:
         """Whether a request that waits may get blocks from the node."""

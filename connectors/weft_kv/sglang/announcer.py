@@ -1,0 +1,79 @@
+"""Tells the node which pages SGLang makes of a request that a router has tagged. Routers find the next turn by them.
+
+The tag ends the request's routing key or, for ``/v1/responses``, its ID. This runs in the scheduler's thread, and never waits.
+"""
+
+# ruff: noqa: ANN401 - SGLang has no types here
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any, Final
+
+from sglang.srt.mem_cache import radix_cache, utils
+
+from weft_kv.sglang.log import logger
+from weft_kv.sglang.pools import KV
+
+if TYPE_CHECKING:
+    from weft_kv.sglang.hooks import Hooks
+    from weft_kv.sglang.session import Session
+
+TAGGED: Final = re.compile(r"(?:weft|resp)_\w*([0-9a-f]{32})", re.ASCII)
+
+FINISHING: Final = ("cache_finished_req", "checkpoint")
+"""The method of SGLang's cache that gets a request when it has finished: in 0.5, and in 1.0."""
+
+
+class Announcer:
+    """Announces the requests of an engine, in its first rank."""
+
+    def __init__(self, scheduler: Any, session: Session, hooks: Hooks, *, names_pairs: bool) -> None:
+        cache = scheduler.tree_cache
+        self._session = session
+        self._names_pairs = names_pairs
+        self._is_stored = getattr(getattr(cache, "cache_controller", None), "write_policy", None) == "write_through"
+        self._has_failed = False
+        finishing = next((name for name in FINISHING if hasattr(cache, name)), None)
+        self._sees_ends = finishing is not None
+        if finishing:
+            hooks.add(cache, finishing, before=self._before_caching)
+
+    def add_prompt(self, request: Any) -> None:
+        """A request has arrived, and has the key of its pages."""
+        names = (getattr(request, "routing_key", None), request.rid)
+        found = next(filter(None, (TAGGED.fullmatch(name) for name in names if isinstance(name, str))), None)
+        access = self._session.access(wait=False) if found else None
+        if found and access and (blocks := self._blocks(request, request.origin_input_ids, access.revision)) is not None:
+            access.client.announce_prompt(found[1], len(request.origin_input_ids), blocks, stored=self._is_stored)
+            if self._sees_ends:
+                request.weft_announced = (found[1], len(blocks), access)
+            else:
+                access.client.announce_response(found[1], [])
+
+    def _before_caching(self, request: Any, *_others: Any) -> None:
+        if getattr(request, "weft_announced", None) and request.finished():
+            tag, prompt_blocks, access = request.weft_announced
+            request.weft_announced = None
+            # The last token has no KV.
+            blocks = self._blocks(request, (request.origin_input_ids + request.output_ids)[:-1], access.revision)
+            access.client.announce_response(tag, (blocks or [])[prompt_blocks:])
+
+    def _blocks(self, request: Any, tokens: Any, revision: str | None) -> list[bytes] | None:
+        """Return the hashes of the full pages of tokens, by SGLang's own names; ``None`` if it makes them in another way."""
+        if self._has_failed:
+            return None
+        pages = self._session.pages[KV]
+        try:
+            if hasattr(radix_cache.RadixKey, "from_req"):
+                key = radix_cache.RadixKey.from_req(request, tokens, is_bigram=self._names_pairs)
+            else:
+                key = radix_cache.RadixKey(tokens, is_bigram=self._names_pairs)
+            key = key[: len(key) // pages.page_size * pages.page_size]
+            seed = utils.storage_namespace_seed(request.extra_key, request.cache_salt or None)
+            names = utils.get_hash_str(key, seed, page_size=pages.page_size) if len(key) else []
+        except Exception as error:
+            self._has_failed = True
+            logger.warning("weft cannot name the pages of a request, so routers need a tokenizer to find them: %r", error)
+            return None
+        return pages.hashes(names, revision)

@@ -1,0 +1,39 @@
+"""Tells the node which blocks vLLM makes of a request that a router has tagged. Routers find the next turn by them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Self
+
+if TYPE_CHECKING:
+    from weft_kv._native import Client
+    from weft_kv.vllm.prefix import Prefix
+
+TAG: Final = "weft_tag"
+"""Member of a request's ``kv_transfer_params``."""
+
+
+@dataclass(frozen=True, slots=True)
+class Announcement:
+    """A request whose prompt was announced."""
+
+    client: Client
+    tag: str
+    prefix: Prefix
+    prompt_blocks: int
+
+    @classmethod
+    def of_prompt(cls, client: Client, prefix: Prefix, *, is_saved: bool) -> Self | None:
+        """Announce the prompt of a request, if it has a tag."""
+        request = prefix.request
+        tag = (request.kv_transfer_params or {}).get(TAG)
+        # A client may have sent anything here, and half of a surrogate pair cannot be passed on.
+        if not isinstance(tag, str) or not tag.isascii():
+            return None
+        blocks = prefix.complete(request.num_prompt_tokens)
+        client.announce_prompt(tag, request.num_prompt_tokens, prefix.first(blocks), stored=is_saved)
+        return cls(client, tag, prefix, blocks)
+
+    def end(self, saved: int) -> None:
+        """Announce the response of a request of which so many blocks were saved."""
+        self.client.announce_response(self.tag, self.prefix.first(saved)[self.prompt_blocks :])

@@ -1,0 +1,310 @@
+"""A router without a tokenizer finds, prefetches and keeps conversations by the blocks that real engines make of them.
+
+Run by `make engines`, like test_vllm.py. The tests of a class share its servers, and the last ones end one of them.
+"""
+
+import base64
+import io
+import json
+import os
+import random
+import signal
+import string
+import subprocess
+import sys
+import tempfile
+import unittest
+import urllib.error
+import urllib.request
+from pathlib import Path
+from typing import ClassVar, NamedTuple
+from unittest import mock
+
+from PIL import Image
+from safetensors.torch import load_file, save_file
+
+from processes import HERE, PATIENCE, SUBNET, Cluster, Router, await_that, connector, metric, status
+from server import Server, SglangServer
+
+sys.path.append(str(HERE.parent / "models"))
+import tiny_models
+
+BLOCK = 32
+TEXTS = random.Random(0)
+TEMPLATE = (
+    "{{ preamble | default('') }}{% if tools %}{{ tools | tojson }}{% endif %}"
+    "{% for m in messages %}<{{ m['role'] }}>{% if m['content'] is string %}{{ m['content'] }}{% elif m['content'] %}"
+    "{% for c in m['content'] %}{% if c['type'] == 'text' %}{{ c['text'] }}{% else %}<image>{% endif %}{% endfor %}{% endif %}"
+    "{% for call in m['tool_calls'] or [] %}{{ call['function'] | tojson }}{% endfor %}{% endfor %}<assistant>"
+)
+SCHEMA = {"type": "object", "properties": {"path": {"type": "string"}}}
+
+
+def text(tokens: int) -> str:
+    """Returns a new text. The tiny models have a token for each byte."""
+    return "".join(TEXTS.choices(string.ascii_lowercase, k=tokens))
+
+
+def picture() -> str:
+    file = io.BytesIO()
+    Image.frombytes("RGB", (64, 64), TEXTS.randbytes(64 * 64 * 3)).save(file, "PNG")
+    return "data:image/png;base64," + base64.b64encode(file.getvalue()).decode()
+
+
+def make_model(name: str, folder: Path) -> None:
+    """Makes a model that writes only letters, so that its responses have the same tokens when they come back."""
+    tiny_models.make(name, folder)
+    (folder / "chat_template.jinja").write_text(TEMPLATE)
+    weights = load_file(folder / "model.safetensors")
+    head = next(weight for name, weight in weights.items() if "lm_head" in name)
+    letters = tiny_models.tokenizer().convert_tokens_to_ids(list(string.ascii_lowercase))
+    head[[token for token in range(len(head)) if token not in letters]] = 0
+    save_file(weights, folder / "model.safetensors", {"format": "pt"})
+
+
+class Turn(NamedTuple):
+    endpoint: str
+    found_by: str
+    predicted: int
+    cached: int
+    prompt_tokens: int
+    kept: str | None
+
+
+class Chat:
+    """An agent that has a tool called after each response."""
+
+    path = "/v1/chat/completions"
+
+    def __init__(self, *parts: dict, **more) -> None:
+        tool = {"type": "function", "function": {"name": "read", "description": text(60), "parameters": SCHEMA}}
+        self.messages = [{"role": "user", "content": [*parts, {"type": "text", "text": text(300)}]}]
+        self.body = {"tools": [tool], "messages": self.messages, "max_tokens": 70} | more
+
+    def ask(self) -> Turn:
+        body = json.dumps({"model": "tiny", "temperature": 0} | self.body).encode()
+        request = urllib.request.Request(Router.url + self.path, body, {"Content-Type": "application/json"})
+        try:
+            with urllib.request.urlopen(request, timeout=PATIENCE) as response:
+                self.response = json.load(response)
+        except urllib.error.HTTPError as error:
+            raise AssertionError(error.read().decode()) from error
+        with urllib.request.urlopen(f"{Router.admin}/explain/{response.headers['x-weft-request-id']}") as page:
+            explained = json.load(page)
+        return Turn(
+            response.headers["x-weft-endpoint"],
+            explained["prompt"]["found_by"],
+            explained["predicted"]["hit_tokens"],
+            explained["happened"]["hit_tokens"] or 0,
+            explained["happened"]["prompt_tokens"],
+            response.headers["x-weft-kept"],
+        )
+
+    def go_on(self) -> Turn:
+        self.add(f"call{len(self.messages)}", text(80))
+        return self.ask()
+
+    def add(self, call: str, result: str) -> None:
+        calls = [{"id": call, "type": "function", "function": {"name": "read", "arguments": '{"path": "a"}'}}]
+        said = self.response["choices"][0]["message"]["content"]
+        self.messages.append({"role": "assistant", "content": said, "tool_calls": calls})
+        self.messages.append({"role": "tool", "tool_call_id": call, "content": result})
+
+
+class Messages(Chat):
+    path = "/v1/messages"
+
+    def __init__(self, **more) -> None:
+        super().__init__(**more)
+        self.body["tools"] = [{"name": "read", "description": text(60), "input_schema": SCHEMA}]
+        # The engines join these in different ways.
+        self.body["system"] = [{"type": "text", "text": text(50)} for _ in range(2)]
+
+    def add(self, call: str, result: str) -> None:
+        use = {"type": "tool_use", "id": call, "name": "read", "input": {"path": "a"}}
+        self.messages.append({"role": "assistant", "content": [*self.response["content"], use]})
+        self.messages.append({"role": "user", "content": [{"type": "tool_result", "tool_use_id": call, "content": result}]})
+
+
+class Responses(Chat):
+    """With the kinds of tools that Codex has."""
+
+    path = "/v1/responses"
+
+    def __init__(self) -> None:
+        function = {"type": "function", "name": "read", "description": text(60), "parameters": SCHEMA}
+        tools = [function, {"type": "custom", "name": "apply_patch", "description": "Edits"}]
+        self.messages = [{"role": "user", "content": text(300)}]
+        self.body = {"tools": tools, "instructions": text(50), "input": self.messages, "max_output_tokens": 70, "store": False}
+
+    def add(self, call: str, result: str) -> None:
+        self.messages.append({"role": "assistant", "content": self.response["output"][-1]["content"][0]["text"]})
+        self.messages.append({"type": "function_call", "call_id": call, "name": "read", "arguments": '{"path": "a"}'})
+        self.messages.append({"type": "function_call_output", "call_id": call, "output": result})
+
+
+class Conversations:
+    """An engine at each of two nodes, behind a router without `models`."""
+
+    model: ClassVar[str] = "llava"
+
+    @classmethod
+    def setUpClass(cls):
+        cls.root = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        # To start one process less.
+        cls.enterClassContext(mock.patch.dict(os.environ, VLLM_ENABLE_V1_MULTIPROCESSING="0"))
+        make_model(cls.model, cls.root / "model")
+        cls.cluster = Cluster(os.environ["ENGINES_WEFT"], cls.root / "cluster", contract_memory="2MiB")
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.servers = {}
+        for node in (1, 2):
+            address, name = f"{SUBNET}.{60 + node}", f"real-{node}"
+            weft = cls.cluster.engine(node, name) | {"url": f"http://{address}:8000", "deadline": 10, "load_deadline": 10}
+            cls.servers[name] = cls.start_server(cls.root / f"{name}.log", address, weft)
+            cls.addClassCleanup(cls.servers[name].stop)
+        for server in cls.servers.values():
+            server.ready()
+        cls.router = json.loads((cls.cluster.state / "up.json").read_text())["router-1"]["pid"]
+        cls.restart_router()
+
+    @classmethod
+    def restart_router(cls) -> None:
+        os.kill(cls.router, signal.SIGKILL)
+        await_that("the router is gone", lambda: "\nState:\tZ" in (status(cls.router) or "\nState:\tZ"))
+        command = [cls.cluster.weft, "router", "--config", str(cls.cluster.state / "config/router-1.toml"), "--set", "models=[]"]
+        # Without streams, it would expect the speed of a GPU, and rather have such short prompts computed than fetched.
+        command += ["--set", "priors.prefill_tokens_per_second=500"]
+        with (cls.cluster.state / "logs/router-1.log").open("a") as log:
+            router = cls.enterClassContext(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log))
+        cls.addClassCleanup(router.kill)
+        cls.router = router.pid
+        await_that("the router serves", lambda: cls.healthy() == {*cls.servers})
+
+    @classmethod
+    def healthy(cls) -> set[str]:
+        try:
+            with urllib.request.urlopen(f"{Router.admin}/console/state", timeout=5) as page:
+                return {one["name"] for one in json.load(page)["endpoints"] if one["state"] == "healthy"} & {*cls.servers}
+        except OSError:
+            return set()
+
+    def weft(self, *args: str, chat: Chat) -> dict:
+        command = [self.cluster.weft, *args, "--model", "tiny", "--chat", "-", "--state", str(self.cluster.state), "--json"]
+        done = subprocess.run(command, input=json.dumps(chat.body), stdout=subprocess.PIPE, text=True, check=True)
+        return json.loads(done.stdout)
+
+    def in_memory(self, chat: Chat) -> int:
+        """Leading tokens of the chat's last request in the memory of a node, as `weft lookup` finds them."""
+        holders = [holder for prefix in self.weft("lookup", chat=chat)["prefixes"] for holder in prefix["holders"]]
+        return max((holder["tokens"] for holder in holders if holder["holder"].endswith("/host")), default=0)
+
+    def await_stored(self, chat: Chat, turn: Turn) -> None:
+        await_that("the prompt is listed", lambda: self.in_memory(chat) >= turn.prompt_tokens - BLOCK)
+
+    def is_predicted(self, chat: Chat, turns: int = 3) -> None:
+        before = chat.ask()
+        for _ in range(turns):
+            turn = chat.go_on()
+            print(f"{type(chat).__name__}: {turn}", file=sys.stderr)
+            self.assertEqual(turn.found_by, "engine")
+            self.assertGreaterEqual(turn.cached, before.prompt_tokens - BLOCK)
+            self.assertLessEqual(abs(turn.predicted - turn.cached), BLOCK)
+            before = turn
+
+    def test_1_chats_with_tools(self):
+        self.is_predicted(Chat())
+
+    def test_2_messages(self):
+        self.is_predicted(Messages())
+
+    def test_3_responses(self):
+        self.is_predicted(Responses())
+
+
+class Everything(Conversations):
+    def test_4_images(self):
+        self.is_predicted(Chat({"type": "image_url", "image_url": {"url": picture()}}))
+
+    def test_5_a_restarted_router_knows_a_conversation(self):
+        chat = Chat()
+        self.await_stored(chat, chat.ask())
+        self.restart_router()
+        await_that("it has heard from the nodes", lambda: metric(Router.admin, "weft_router_conversation_bytes") > 0)
+        turn = chat.go_on()
+        self.assertEqual(turn.found_by, "engine")
+        self.assertLessEqual(abs(turn.predicted - turn.cached), 3 * BLOCK, "the response's blocks may not be listed yet")
+
+    def test_6_commands_act_on_the_engines_blocks(self):
+        chat = Chat({"type": "image_url", "image_url": {"url": picture()}})
+        turn = chat.ask()
+        self.await_stored(chat, turn)
+        self.assertEqual(self.weft("lookup", chat=chat)["tokens"], turn.prompt_tokens)
+        other = "node-1" if turn.endpoint == "real-2" else "node-2"
+        self.weft("push", "--to", other, chat=chat)
+        await_that("both nodes have it", lambda: len(self.weft("lookup", chat=chat)["prefixes"][0]["holders"]) >= 2)
+        self.weft("clear", "--yes", chat=chat)
+        await_that("it is gone", lambda: self.in_memory(chat) == 0)
+
+    def test_7_the_next_turn_is_prefetched_when_its_engine_is_gone(self):
+        chat = Messages()
+        first = chat.ask()
+        self.await_stored(chat, first)
+        self.servers.pop(first.endpoint).kill()
+        node = 1 if first.endpoint == "real-2" else 2
+        prefetched = self.cluster.metric(node, "weft_node_prefetched_blocks_total")
+        turn = chat.go_on()
+        self.assertGreaterEqual(turn.cached, first.prompt_tokens - BLOCK)
+        self.assertLessEqual(abs(turn.predicted - turn.cached), 3 * BLOCK, "the response's blocks may not be listed yet")
+        self.assertGreater(self.cluster.metric(node, "weft_node_prefetched_blocks_total"), prefetched)
+
+    def test_8_a_kept_prompt_survives_a_flood(self):
+        kept, other = Messages(cache_control={"type": "ephemeral", "ttl": "1h"}, max_tokens=1), Messages(max_tokens=1)
+        turn = kept.ask()
+        whole = turn.prompt_tokens // BLOCK * BLOCK
+        self.assertEqual(turn.kept, f"{whole} of {whole} tokens for 3600 s")
+        self.await_stored(other, other.ask())
+        for _ in range(8):  # Three times the node's memory, each prompt used three times.
+            flood = Chat({"type": "text", "text": text(1000)}, max_tokens=1)
+            for _ in range(3):
+                flood.ask()
+        await_that("another prompt is evicted, but for the tools' beginning", lambda: self.in_memory(other) < 4 * BLOCK)
+        self.assertEqual(self.in_memory(kept), whole)
+
+
+class Vllm(Everything, unittest.TestCase):
+    settings: ClassVar[dict] = {"default_chat_template_kwargs": {"preamble": "Only the engine knows this."}}
+
+    @classmethod
+    def start_server(cls, log: Path, address: str, weft: dict) -> Server:
+        settings = {"max_model_len": 4096, "max_num_seqs": 4, "enable_auto_tool_choice": True, "tool_call_parser": "hermes"}
+        return Server(cls.root / "model", log, address, settings | cls.settings | connector(weft | {"block_tokens": BLOCK}))
+
+
+class VllmWithItsOwnRenderer(Conversations, unittest.TestCase):
+    """vLLM renders the chats of DeepSeek V3.2 with code of its own, and no template."""
+
+    model = "llama"
+    settings: ClassVar[dict] = {"tokenizer_mode": "deepseek_v32"}
+    start_server = classmethod(Vllm.start_server.__func__)
+
+
+class Sglang(Everything, unittest.TestCase):
+    @classmethod
+    def start_server(cls, log: Path, address: str, weft: dict) -> Server:
+        extra = {"backend_name": "weft", "module_path": "weft_kv.sglang", "class_name": "WeftStorage", "interface_v1": 1}
+        settings = {
+            "enable_hierarchical_cache": True,
+            "hicache_io_backend": "direct",
+            "hicache_mem_layout": "layer_first",
+            "hicache_storage_prefetch_policy": "wait_complete",
+            "hicache_storage_backend": "dynamic",
+            "hicache_storage_backend_extra_config": extra | {"prefetch_threshold": BLOCK, "weft": weft},
+            "chat_template": str(cls.root / "model/chat_template.jinja"),
+            "tool_call_parser": "qwen25",
+            "sleep_on_idle": True,
+        }
+        return SglangServer(cls.root / "model", log, address, "null", settings)
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)
