@@ -86,6 +86,7 @@ const LADDER: &[(&str, &[&str])] = &[
             "weft-metadata-proto",
             "weft-node",
             "weft-gpu",
+            "weft-prompts",
             "weft-router",
             "weft-tokens",
             "weft-transport",

@@ -11,7 +11,7 @@ use weft_types::{Contract, ModelKey, NodeSpec, Roster};
 use crate::cluster::{Cluster, target};
 
 /// Longest wait for a node. Without its answer, only models that are served, or that other nodes know, are found.
-const NODE_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const NODE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Contracts, and the model keys of their blocks.
 #[derive(Debug, Default)]

@@ -1,5 +1,8 @@
 //! Hashes a prompt from a file into blocks as a router does: with the same parsing of the request, the same template
-//! and tokenizer, the model key that the engines agreed on, and the tenant's salt.
+//! and tokenizer, the model key that the engines agreed on, and the tenant's salt. Where that is not possible, or
+//! known to be wrong, it takes the blocks that an engine has made of the prompt.
+
+mod by_engine;
 
 use std::collections::HashSet;
 use std::io::Read;
@@ -9,6 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::ArgGroup;
 use serde_json::json;
+use weft_prompts::scan::Scan;
 use weft_router::{Hub, Repository};
 use weft_service::run::chain;
 use weft_tokens::ModelFiles;
@@ -17,6 +21,7 @@ use weft_types::{
     Salt, Salts, SharingGroup, TenantId,
 };
 
+use self::by_engine::EngineBlocks;
 use crate::catalog::Catalog;
 use crate::cluster::{Cluster, ClusterArgs};
 use crate::fault::{Fault, unknown};
@@ -38,7 +43,7 @@ pub(crate) struct PromptArgs {
     #[arg(long, short)]
     pub(crate) model: Option<String>,
     /// Folder with the engine's tokenizer.json and tokenizer_config.json, or its model's name on Hugging Face, such as
-    /// Qwen/Qwen3-8B. Not needed with `weft up`, which has the tokenizer of its own model.
+    /// Qwen/Qwen3-8B. Only needed for a prompt that no engine has got through a router, or that routers tokenise.
     #[arg(long, value_name = "FOLDER|MODEL")]
     pub(crate) tokenizer: Option<PathBuf>,
 }
@@ -50,7 +55,7 @@ pub(crate) struct InputArgs {
     /// File with the prompt of a completion. Its text is used unchanged, including a newline at its end.
     #[arg(long, value_name = "FILE")]
     prompt: Option<PathBuf>,
-    /// File with a chat in JSON: an array of messages, or a whole body of /v1/chat/completions.
+    /// File with a chat in JSON: an array of messages, or a whole body of a request.
     #[arg(long, value_name = "FILE")]
     chat: Option<PathBuf>,
     /// File with token ids: a JSON array, or numbers separated by spaces or commas.
@@ -184,6 +189,16 @@ enum Input {
     Tokens(Vec<u32>),
 }
 
+impl Input {
+    /// The request as a router reads it; `None`: these are token ids, or it is no JSON.
+    fn scan(&self) -> Option<Scan<'_>> {
+        match self {
+            Self::Completion(body) | Self::Chat(body) => Scan::parse(body).ok(),
+            Self::Tokens(_) => None,
+        }
+    }
+}
+
 impl PromptArgs {
     /// Reads the prompt and hashes it.
     pub(crate) async fn hash(
@@ -212,40 +227,71 @@ impl PromptArgs {
         // Check the prompt and the model before reading the salt, which the audit log records.
         let (model, contracts) = served(catalog, self.model.as_deref())?;
         let contracts = by_prompt(&model, contracts)?;
-        let tokens = self.tokens(args, &model, &contracts).await?;
+        let input = self.input.read()?;
+        let tokens = self.tokens(&input, args, &model, &contracts).await?;
+        // A sharing group publishes tokens, before any engine has made blocks of them under its salt.
+        let scan = input.scan().filter(|_| !matches!(salted, Salted::Group(_)));
+        if let (Err(missing), None) = (&tokens, &scan) {
+            return Err(Fault::Usage(missing.clone()).into());
+        }
         let (salt, groups) = salts_of(cluster, salted).await?;
         let keys = catalog.keys(&contracts);
-        let with_public = keys.iter().find_map(|(_, key)| Salts::with_public(&salt, &groups, key, &tokens));
-        let salt = with_public.unwrap_or(salt);
+        let own = tokens.as_deref().unwrap_or_default();
+        let with_public = keys.iter().find_map(|(_, key)| Salts::with_public(&salt, &groups, key, own));
+        let roster = cluster.roster().await?;
+        let mut count = tokens.as_ref().ok().map(Vec::len);
         let mut prefixes = Vec::new();
         for (contract, key) in keys {
-            prefixes.push(Prefix {
-                blocks: BlockHasher::new(&key.with_salt(&salt)).prefix(&tokens),
-                contract: contract.clone(),
-                key: key.clone(),
-                tails: Vec::new(),
-                owner: Owner::of_salt(&salt),
-            });
+            let mut blocks = BlockHasher::new(&key.with_salt(with_public.as_ref().unwrap_or(&salt))).prefix(own);
+            if let Some(scan) = &scan
+                && let Some(found) = EngineBlocks::find(cluster, &roster, scan, (names_of(contract), key), &salt).await
+                && (tokens.is_err() || found.corrects(&blocks))
+            {
+                blocks = found.blocks();
+                let known = blocks.len() * key.block_tokens.tokens();
+                count = Some(found.tokens().max(known));
+                if !found.is_whole() {
+                    eprintln!(
+                        "warning: engines have got only the first {} of this prompt: the rest is left out",
+                        counted(known, "token")
+                    );
+                }
+            }
+            let owner = Owner::of_salt(&salt);
+            prefixes.push(Prefix { blocks, contract: contract.clone(), key: key.clone(), tails: Vec::new(), owner });
         }
-        Ok(Hashed { model, tokens: tokens.len(), prefixes })
+        let unknown = || {
+            let missing = tokens.err().unwrap_or_default();
+            Fault::Usage(format!(
+                "{missing}. Or send the prompt through a router first: no node remembers it for this tenant"
+            ))
+        };
+        Ok(Hashed { model, tokens: count.ok_or_else(unknown)?, prefixes })
     }
 
-    async fn tokens(&self, args: &ClusterArgs, model: &str, contracts: &[&Contract]) -> Result<Vec<u32>, Fault> {
+    /// The prompt's tokens. The inner error says why they cannot be made here, though an engine may have made them.
+    async fn tokens(
+        &self,
+        input: &Input,
+        args: &ClusterArgs,
+        model: &str,
+        contracts: &[&Contract],
+    ) -> Result<Result<Vec<u32>, String>, Fault> {
         let files = self.files(args, model, contracts).await?;
-        let usage = |error: weft_tokens::TokensError| Fault::Usage(error.to_string());
-        match (self.input.read()?, files) {
-            (Input::Completion(body), Some(files)) => files.completion_prompt(&body).map_err(usage),
-            (Input::Chat(body), Some(files)) => files.chat_prompt(&body).map_err(usage),
+        let text = |error: weft_tokens::TokensError| error.to_string();
+        Ok(match (input, files) {
+            (Input::Completion(body), Some(files)) => files.completion_prompt(body).map_err(text),
+            (Input::Chat(body), Some(files)) => files.chat_prompt(body).map_err(text),
             // The tokenizer checks the ids, and refuses those outside its vocabulary.
             (Input::Tokens(tokens), Some(files)) => {
-                files.completion_prompt(json!({ "prompt": tokens }).to_string().as_bytes()).map_err(usage)
+                files.completion_prompt(json!({ "prompt": tokens }).to_string().as_bytes()).map_err(text)
             }
-            (Input::Tokens(tokens), None) => Ok(tokens),
-            (_, None) => Err(Fault::Usage(format!(
+            (Input::Tokens(tokens), None) => Ok(tokens.clone()),
+            (_, None) => Err(format!(
                 "text needs the tokenizer of {model}: pass the model's name on Hugging Face, or the folder with the \
                  engine's tokenizer.json, with --tokenizer; or pass token ids with --tokens"
-            ))),
-        }
+            )),
+        })
     }
 
     /// Loads the tokenizer and template given by `--tokenizer`, or else those of `weft up` if they belong to the model:
