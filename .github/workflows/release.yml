@@ -9,6 +9,15 @@ env:
   IMAGE: ghcr.io/${{ github.repository }}
 
 jobs:
+  test:
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+      - run: |
+          git config --global --add safe.directory "$PWD"
+          bash .ci/run
+
   build:
     runs-on: ubuntu-24.04
     # The programs run on this Debian release and later ones.
@@ -27,7 +36,7 @@ jobs:
           path: target/packages
 
   publish:
-    needs: build
+    needs: [test, build]
     runs-on: ubuntu-24.04
     permissions:
       attestations: write
