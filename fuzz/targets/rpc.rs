@@ -1,11 +1,12 @@
-//! All messages of the metadata service, and those of nodes about identities, by method number: each is refused, or
-//! decoded so that encoding it again is stable.
+//! All messages of the metadata service, and those of nodes about identities and conversations, by method number: each is
+//! refused, or decoded so that encoding it again is stable.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use weft_metadata_proto::v1::method::*;
 use weft_node::{AskHeir, AskIdentities, AskRevisions};
 use weft_types::rpc::{Message, Method};
+use weft_types::{AskPrompt, AskStored, FindConversation, FollowConversations, Remember};
 
 fn both<M: Method>(bytes: &[u8]) {
     same::<M::Request>(bytes);
@@ -50,6 +51,11 @@ fuzz_target!(|input: (u8, &[u8])| {
         AskHeir::ID => both::<AskHeir>(bytes),
         AskIdentities::ID => both::<AskIdentities>(bytes),
         AskRevisions::ID => both::<AskRevisions>(bytes),
+        AskPrompt::ID => both::<AskPrompt>(bytes),
+        Remember::ID => both::<Remember>(bytes),
+        FollowConversations::ID => both::<FollowConversations>(bytes),
+        FindConversation::ID => both::<FindConversation>(bytes),
+        AskStored::ID => both::<AskStored>(bytes),
         _ => {}
     }
 });

@@ -106,8 +106,8 @@ pub struct Config {
     /// too: otherwise no cached block of theirs is found. At most 73 characters, without `@`, `/` and backslashes,
     /// since vLLM refuses others: `openssl rand -hex 32` makes one.
     pub cache_salt: String,
-    /// Models whose tokenizer the router has, so that it finds their prompts in the index. Requests for a model that is
-    /// not listed are routed by load, and by which prompts each endpoint was sent before.
+    /// Models whose tokenizer the router has, so that it hashes their prompts itself. Optional with nodes, whose engines
+    /// tell the blocks of a prompt. Without both, requests are routed by load, and by what each endpoint was sent before.
     pub models: Vec<ModelConfig>,
     /// Model names for clients that stand for models of the engines, each with its share of the chats:
     /// `aliases.chat = { llama = 90, llama-ft2 = 10 }`. A chat stays with one model. A model with a share of 0 is used

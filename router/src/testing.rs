@@ -8,6 +8,7 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use tokio::runtime::{Builder, Runtime};
 use weft_engines::salt_mask::Mask;
 use weft_engines::upstream;
+use weft_prompts::content::Outline;
 use weft_prompts::prompt::Surface;
 use weft_prompts::scan::Scan;
 
@@ -29,6 +30,12 @@ pub fn salted(body: &[u8], salt: &str) -> Option<Bytes> {
 pub fn model_of_form(body: &[u8]) -> Option<String> {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("multipart/form-data"))]);
     Some(Scan::of(Surface::Other, &headers, body).ok()?.model?.into_owned())
+}
+
+/// The fingerprint of a body's content; `None`: the body is refused, or has none.
+#[must_use]
+pub fn fingerprint(body: &[u8]) -> Option<u64> {
+    Some(Outline::of(0, &Scan::parse(body).ok()?).ends.last()?.fingerprint)
 }
 
 /// The engine's counts in an answer that comes in these pieces: tokens of the prompt, and those that it did not

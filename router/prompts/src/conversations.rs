@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub use self::follow::follow;
 use self::reach::{Continuation, Reaches};
 pub(crate) use self::recalled::describe;
-pub use self::recalled::{Recalled, blocks_before};
+pub use self::recalled::{Recalled, blocks_before, refutes};
 use crate::content::Outline;
 
 /// A conversation is found by every so many of its chunks.

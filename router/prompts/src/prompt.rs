@@ -269,10 +269,9 @@ pub struct Prompts {
     large: Arc<Semaphore>,
     /// Timeout for these permits: a cache hit is not worth more of a request's time.
     turn_within: Duration,
-    /// Seed of this process's own fingerprints.
-    seed: u64,
-    /// Other routers need the same fingerprints of content, so that their seed is derived from model and caller.
-    is_shared: bool,
+    /// Seed of all fingerprints of this process; `None`: it is derived from model and caller, as other routers need the
+    /// same. With a tracker, that of content always is.
+    seed: Option<u64>,
     /// Prompts are not tokenised, even if there is a tokenizer.
     approximate: bool,
 }
@@ -313,8 +312,7 @@ impl Prompts {
             turns: Arc::new(Semaphore::new(threads)),
             large: Arc::new(Semaphore::new(Self::LARGE_BYTES_MAX as usize)),
             turn_within: Self::TURN_WITHIN,
-            seed: rand::random(),
-            is_shared: shared,
+            seed: (!shared).then(rand::random),
             approximate,
         }
     }
@@ -322,7 +320,7 @@ impl Prompts {
     /// The same, with engines being asked for the blocks of prompts.
     #[must_use]
     pub fn with_tracker(self, tracker: Option<Tracker>) -> Self {
-        Self { is_shared: self.is_shared || tracker.is_some(), tracker: tracker.map(Arc::new), ..self }
+        Self { tracker: tracker.map(Arc::new), ..self }
     }
 
     /// An endpoint is about to get a prompt.
@@ -387,7 +385,7 @@ impl Prompts {
             None => None,
         };
         let space = history::space(&model.name, caller);
-        let outline = Outline::of(if self.is_shared { space } else { self.seed }, scan);
+        let outline = Outline::of(self.seed.filter(|_| self.tracker.is_none()).unwrap_or(space), scan);
         let mut prompt = read.unwrap_or_else(|| Prompt { too_large, ..Prompt::by_size(&outline, scan) });
         prompt.is_misread = prompt.counted && self.history.was_misread(space, &outline.fingerprints);
         let has_prompt = surface.has_prompt() && !outline.ends.is_empty();
@@ -407,7 +405,7 @@ impl Prompts {
         body: &Bytes,
         caller: &Arc<Caller>,
     ) -> Result<Option<Prompt>, BadRequest> {
-        let seed = self.seed;
+        let seed = self.seed.unwrap_or_else(|| history::space(&model.name, caller));
         let inline = if files.is_fast() { Self::INLINE_BYTES_MAX } else { Self::INLINE_SLOW_BYTES_MAX };
         if body.len() <= inline {
             let tokens = read(surface, model, files, body, &self.panics)?;

@@ -254,3 +254,25 @@ async fn a_session_stays_at_one_of_several_equal_endpoints() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_chat_stays_at_its_engine_however_its_client_spells_it() {
+    let mut engines = [Engine::start().await, Engine::start().await, Engine::start().await];
+    let cluster = bare(&engines.each_ref(), Policy::Weft).await;
+    let photo = serde_json::json!({"type": "image", "source": {"type": "base64", "data": "/9j+".repeat(75_000)}});
+    let body = |number: usize, is_first: bool| {
+        let billing = format!("x-anthropic-billing-header: cch={is_first};");
+        let mark = is_first.then(|| serde_json::json!({"type": "ephemeral"}));
+        let said = serde_json::json!({"type": "text", "text": turn(number), "cache_control": mark});
+        let messages = [serde_json::json!({"role": "user", "content": [photo, said]})];
+        let body =
+            serde_json::json!({"model": "sim-8b", "system": [{"type": "text", "text": billing}], "messages": messages});
+        if is_first { body.to_string() } else { format!("{body:#}").replace('/', r"\/").replace("word", r"\u0077ord") }
+    };
+    for number in 0..6 {
+        let (home, shared) = asked(&cluster, &mut engines, "/v1/messages", &body(number, true), None).await;
+        assert!(shared < 1100, "only the photo was sent before: {shared}");
+        let (again, matched) = asked(&cluster, &mut engines, "/v1/messages", &body(number, false), None).await;
+        assert!(again == home && matched > 2500, "{home}, then {again} with {matched} tokens");
+    }
+}

@@ -11,6 +11,7 @@ mod by_model;
 mod cancel;
 mod cluster;
 mod connections;
+mod conversations;
 mod discovery;
 mod engine;
 mod explain;

@@ -220,7 +220,6 @@ async fn errors_have_the_format_of_openai() {
     let cases = [
         (CHAT, "{\"model\": ", 400, "invalid_request", "cannot read the body near byte 10"),
         (CHAT, "{\"messages\": []}", 400, "invalid_request", "the body has no model; known models: other, sim-8b"),
-        (CHAT, "{\"model\": \"sim-8b\"}", 400, "invalid_request", "missing field `messages`"),
         (
             CHAT,
             "{\"model\": \"gpt\", \"messages\": []}",
@@ -228,7 +227,7 @@ async fn errors_have_the_format_of_openai() {
             "model_not_found",
             "'gpt' is not served here; known models: other, sim-8b",
         ),
-        (COMPLETIONS, "{\"model\": \"sim-8b\"}", 400, "invalid_request", "prompt"),
+        (COMPLETIONS, "{\"model\": \"sim-8b\", \"prompt\": [99999]}", 400, "invalid_request", "unknown token id"),
         (CHAT, "[]", 400, "invalid_request", "has to be a JSON object with a model and a prompt"),
         ("/v1/../metrics", "{}", 404, "unknown_url", "unknown path /v1/../metrics"),
         ("/v1/%2E%2e/metrics", "{}", 404, "unknown_url", "unknown path "),

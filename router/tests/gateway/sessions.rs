@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use weft_service::certs::Ca;
 use weft_transport::{Fabric, Routes};
-use weft_types::{Keep, KeepRequest, Kept, Prefetch, Role, Tier};
+use weft_types::{AskStored, Keep, KeepRequest, Kept, Prefetch, Role, StoredRequest, StoredResponse, Tier};
 
 use crate::cluster::{CHAT, Cluster, chat, soon, text};
 use crate::engine::Engine;
@@ -17,8 +17,9 @@ use crate::prefix::prompt;
 
 const TOOL: &str = r#"{"choices":[{"message":{"tool_calls":[{"id":"1","type":"function","function":{"name":"bash","arguments":"{}"}}]}}]}"#;
 
-/// A node `n1` that only receives requests to keep blocks. It has room for five.
-fn keeping(folder: &Path, ca: &Ca) -> (Fabric, mpsc::Receiver<KeepRequest>) {
+/// A node `n1` that only receives requests to keep blocks. It has room for five, and has at most so many `stored`. Its
+/// engine announces nothing.
+fn keeping(folder: &Path, ca: &Ca, stored: u32) -> (Fabric, mpsc::Receiver<KeepRequest>) {
     let (sender, asked) = mpsc::channel(8);
     let listening = fabric(folder, ca, Role::Node, "n1");
     let keep = move |_, request: KeepRequest| {
@@ -26,7 +27,9 @@ fn keeping(folder: &Path, ca: &Ca) -> (Fabric, mpsc::Receiver<KeepRequest>) {
         sender.try_send(request).unwrap();
         std::future::ready(Ok(Kept { blocks, promised: blocks, budget: 5 }))
     };
-    let routes = Routes::new().rpc::<Keep, _, _>(&[Role::Router], keep);
+    let has =
+        move |_, asked: StoredRequest| std::future::ready(Ok(StoredResponse(stored.min(asked.blocks.len() as u32))));
+    let routes = Routes::new().rpc::<Keep, _, _>(&[Role::Router], keep).rpc::<AskStored, _, _>(&[Role::Router], has);
     listening.serve(routes.rpc::<Prefetch, _, _>(&[Role::Router], |_, _| std::future::ready(Ok(()))));
     (listening, asked)
 }
@@ -41,16 +44,16 @@ struct Started {
 }
 
 async fn start() -> Started {
-    start_with("").await
+    start_with("", u32::MAX).await
 }
 
-async fn start_with(layout: &str) -> Started {
+async fn start_with(layout: &str, stored: u32) -> Started {
     let folder = tempfile::tempdir().unwrap();
     let ca = Ca::init(folder.path(), "test").unwrap();
     let (metadata, addr) = member(folder.path(), &ca).await;
     let engine = Engine::start().await;
     let cluster = router(folder.path(), &ca, "router-1", addr).await;
-    let (listening, asked) = keeping(folder.path(), &ca);
+    let (listening, asked) = keeping(folder.path(), &ca, stored);
     let n1 = node(folder.path(), &ca, "n1", addr);
     join_with(&n1, "n1", Tier::Host, listening.local_addr()).await;
     let mut spec = spec("e1", &engine, "n1");
@@ -102,13 +105,12 @@ async fn what_a_client_asks_to_have_cached_is_kept_and_reported() {
         "messages": [{"role": "user", "content": content}],
     });
     let answering = cluster.posting("/v1/messages", &body.to_string());
-    let request = engine.asked().await;
+    engine.asked().await.answer_json(r#"{"content":[],"usage":{"input_tokens":600,"output_tokens":1}}"#);
     let budget = soon(asked.recv()).await.unwrap();
     assert_eq!((budget.blocks.len(), budget.promised_elsewhere), (0, Some(0)), "what is kept already");
     let kept = soon(asked.recv()).await.unwrap();
     assert_eq!((kept.seconds, kept.promised_elsewhere), (3600, Some(0)));
     cluster.metric("weft_router_keep_requests_total{outcome=\"told\"} 1").await;
-    request.answer_json(r#"{"content":[],"usage":{"input_tokens":600,"output_tokens":1}}"#);
     let answer = answering.await.unwrap();
     let asked_for = 64 * kept.blocks.len();
     let says = format!("320 of {asked_for} tokens for 3600 s; the budget of 5 blocks is spent");
@@ -120,21 +122,19 @@ async fn what_a_client_asks_to_have_cached_is_kept_and_reported() {
 
 /// A completion of three full blocks, which asks to be kept.
 fn retained() -> String {
-    json!({"model": "sim-8b", "prompt": vec![7; 200], "prompt_cache_retention": "24h"}).to_string()
+    json!({"model": "sim-8b", "prompt": vec![7; 200], "prompt_cache_options": {"ttl": "30m"}}).to_string()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_what_has_its_tail_is_reported_as_kept() {
     for (layout, says) in [
-        ("tails2x1", "192 of 192 tokens for 86400 s"),
-        ("tails3x1", "0 of 192 tokens for 86400 s; the budget"),
-        ("tails1x1:next1", "128 of 192 tokens for 86400 s; this model"),
+        ("tails2x1", "192 of 192 tokens for 1800 s"),
+        ("tails3x1", "0 of 192 tokens for 1800 s; the budget"),
+        ("tails1x1:next1", "128 of 192 tokens for 1800 s; this model"),
     ] {
-        let Started { engine, cluster, .. } = &mut start_with(layout).await;
+        let Started { engine, cluster, .. } = &mut start_with(layout, u32::MAX).await;
         let answering = cluster.posting("/v1/completions", &retained());
-        let request = engine.asked().await;
-        cluster.metric("weft_router_keep_requests_total{outcome=\"told\"} 1").await;
-        request.answer_json("{}");
+        engine.asked().await.answer_json("{}");
         let answer = answering.await.unwrap();
         let kept = answer.headers()["x-weft-kept"].to_str().unwrap();
         assert!(kept.starts_with(says), "{layout}: {kept}");
@@ -142,8 +142,19 @@ async fn only_what_has_its_tail_is_reported_as_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocks_that_the_engine_has_not_stored_are_neither_kept_nor_reported() {
+    let Started { engine, cluster, asked, .. } = &mut start_with("", 1).await;
+    let answering = cluster.posting("/v1/completions", &retained());
+    engine.asked().await.answer_json("{}");
+    let answer = answering.await.unwrap();
+    assert_eq!(answer.headers()["x-weft-kept"], "64 of 192 tokens for 1800 s; the engine has not stored the rest yet");
+    let [_budget, kept] = [soon(asked.recv()).await.unwrap(), soon(asked.recv()).await.unwrap()];
+    assert_eq!(kept.blocks.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_kept_of_the_chunks_of_the_tier() {
-    let Started { engine, cluster, .. } = &mut start_with("vllm-tier-1").await;
+    let Started { engine, cluster, .. } = &mut start_with("vllm-tier-1", u32::MAX).await;
     let answering = cluster.posting("/v1/completions", &retained());
     engine.asked().await.answer_json(TOOL);
     let answer = answering.await.unwrap();

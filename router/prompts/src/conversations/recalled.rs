@@ -57,7 +57,7 @@ impl Recalled {
 
     /// Whether these blocks, which the router has made itself, have one that was wrong for the earlier request.
     pub(crate) fn refutes(&self, own: &[BlockHash]) -> bool {
-        self.before.misread.is_some_and(|(at, name)| own.get(at as usize).is_some_and(|block| block.name() == name))
+        refutes(&self.before, own)
     }
 
     /// The anchors of a prompt that has so many `common` blocks with the earlier request.
@@ -74,6 +74,11 @@ impl Recalled {
         }
         anchors
     }
+}
+
+/// Whether these blocks, which were made of a tokenizer's tokens, have the one that was wrong for a conversation.
+pub fn refutes(conversation: &Conversation, own: &[BlockHash]) -> bool {
+    conversation.misread.is_some_and(|(at, name)| own.get(at as usize).is_some_and(|block| block.name() == name))
 }
 
 /// Number of a conversation's blocks before a place in its content. It is exact at anchors, and in proportion between them.

@@ -71,7 +71,8 @@ impl Prompt {
                 self.tokens = recalled.tokens_of(self.outline.size());
             }
             self.known = self.known.max((Fingerprints::tokens_of(recalled.chunks()), tokens));
-            self.tokens = self.tokens.max(self.known.1);
+            // An engine computes at least one token.
+            self.tokens = self.tokens.max(self.known.1 + u32::from(!self.counted));
             self.is_misread = self.counted;
             self.found_by = FoundBy::Engine;
             // It has the router's own tokens.

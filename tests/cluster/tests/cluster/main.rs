@@ -14,6 +14,7 @@ mod a_tenant_keeps_to_its_quota;
 mod an_engine_is_killed;
 mod an_operator_pins_and_clears;
 mod blocks_reach_the_other_node;
+mod conversations_are_found_without_a_tokenizer;
 mod engines_are_found_by_name;
 mod every_node_is_drained;
 mod floods_are_bounded;
