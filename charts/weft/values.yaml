@@ -142,7 +142,7 @@ router:
   enabled: true
   # Number of routers, without autoscaling.
   replicas: 2
-  # Models whose tokenizers the routers download from Hugging Face: `[{name: Qwen/Qwen3-8B}]`. If clients use another name for a model, set `name` to that name, and `repository` to the name on Hugging Face. To read a tokenizer from a volume, set `volume`, and `path` for a folder in it: `[{name: my-model, path: sub/folder, volume: {persistentVolumeClaim: {claimName: models}}}]`. Requests for models that are not listed are routed by load and by the router's own history.
+  # Models whose tokenizers the routers download from Hugging Face: `[{name: Qwen/Qwen3-8B}]`. If clients use another name for a model, set `name` to that name, and `repository` to the name on Hugging Face. To read a tokenizer from a volume, set `volume`, and `path` for a folder in it: `[{name: my-model, path: sub/folder, volume: {persistentVolumeClaim: {claimName: models}}}]`. Optional with nodes: engines tell which blocks they make of a prompt.
   models: []
   # Secret with environment variables for Hugging Face: `HF_TOKEN` for gated models, `HF_ENDPOINT` for a mirror. Default: none.
   huggingFaceSecret: ""
