@@ -273,6 +273,6 @@ async fn a_chat_stays_at_its_engine_however_its_client_spells_it() {
         let (home, shared) = asked(&cluster, &mut engines, "/v1/messages", &body(number, true), None).await;
         assert!(shared < 1100, "only the photo was sent before: {shared}");
         let (again, matched) = asked(&cluster, &mut engines, "/v1/messages", &body(number, false), None).await;
-        assert!(again == home && matched > 2500, "{home}, then {again} with {matched} tokens");
+        assert!(again == home && matched > 2400, "{home}, then {again} with {matched} tokens");
     }
 }

@@ -51,7 +51,7 @@ async fn prediction_and_outcome_stand_side_by_side() {
     let id = id(&cluster, &mut e0, &content, &usage.to_string()).await;
     let explained = explained(&cluster, &id).await;
     assert_eq!(explained["request"], id);
-    assert_eq!(explained["prompt"], json!({"tokens": count, "counted": true}));
+    assert_eq!(explained["prompt"], json!({"tokens": count, "counted": true, "found_by": "tokenizer"}));
     assert_eq!(explained["attempts"].as_array().unwrap().len(), 1);
     let attempt = &explained["attempts"][0];
     assert_eq!((&attempt["picked"]["endpoint"], &attempt["others"][0]["endpoint"]), (&json!("e0"), &json!("e1")));

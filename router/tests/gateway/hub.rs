@@ -187,8 +187,8 @@ async fn a_router_serves_while_the_hub_is_down_and_gets_the_tokenizer_later() {
     let state = async || serde_json::from_str::<Value>(&cluster.admin("/state").await).unwrap();
     until(async || state().await["faults"].to_string().contains("sim-8b has no tokenizer yet")).await;
     *server.state.lock() = State::Well;
-    until(async || state().await["without_tokenizer"] == json!([])).await;
-    assert_eq!(state().await["faults"], json!([]));
+    until(async || state().await["faults"] == json!([])).await;
+    assert_eq!(state().await["without_tokenizer"], json!([]));
     let (content, tokens) = prompt();
     cluster.directory.store("e1:0/device", &tokens, 4);
     assert_eq!(asked(&cluster, &mut engines, CHAT, &chat(&content, false)).await, is("e1", 256));

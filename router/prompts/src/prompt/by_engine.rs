@@ -57,6 +57,13 @@ impl Prompt {
         TokenScale { known: self.known, all: (super::count(self.outline.bytes / BYTES_A_TOKEN), self.tokens) }
     }
 
+    /// Tokens that an engine may have cached if it was sent a beginning of this `length` in the history.
+    pub fn tokens_sent(&self, length: u32) -> u32 {
+        let tokens = self.scale().tokens(length);
+        // Engines keep only whole blocks. The other measures have whole ones already.
+        if self.found_by == FoundBy::Tokenizer { tokens - tokens % Fingerprints::CHUNK_TOKENS } else { tokens }
+    }
+
     /// Looks the prompt up by what is known of earlier requests, under each key for which it has no better blocks.
     pub(super) fn recall(&mut self, model: &Model, is_text: bool, known: &Conversations, residency: &dyn Residency) {
         self.recalled = model.keys.iter().map(|key| known.recall(key_number(key), &self.outline, is_text)).collect();

@@ -93,9 +93,7 @@ impl Gateway {
             number: picked.number,
             overlap: decision.considered[decision.picked].overlap,
             terms: picked.terms,
-            sent_before: picked
-                .sent_before
-                .map(|chunks| routing.prompt.scale().tokens(Fingerprints::tokens_of(chunks))),
+            sent_before: picked.sent_before.map(|chunks| routing.prompt.tokens_sent(Fingerprints::tokens_of(chunks))),
             last_block: routing.prompt.last_block(picked.served),
             took: at - routing.body_read_at,
             tracked: self.prompts.track(&routing.prompt, &routing.model, picked.served, &routing.caller, tag),
@@ -131,7 +129,7 @@ impl Gateway {
             let sent = self.history.leading_tokens(routing.space(), routing.content());
             for (held, served) in held.iter_mut().zip(&model.served) {
                 if held.is_none() {
-                    let sent = prompt.scale().tokens(sent(served.endpoint.number()));
+                    let sent = prompt.tokens_sent(sent(served.endpoint.number()));
                     // Of a misread prompt, the index may still have the beginning.
                     *held = Some(served.endpoint.keeps(sent).max(prompt.listed_on_device(served)));
                     guessed.extend((sent > 0).then_some(&served.endpoint.id));
