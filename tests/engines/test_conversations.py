@@ -300,7 +300,6 @@ class Sglang(Everything, unittest.TestCase):
             "hicache_storage_backend": "dynamic",
             "hicache_storage_backend_extra_config": extra | {"prefetch_threshold": BLOCK, "weft": weft},
             "chat_template": str(cls.root / "model/chat_template.jinja"),
-            "tool_call_parser": "qwen25",
             "sleep_on_idle": True,
         }
         return SglangServer(cls.root / "model", log, address, "null", settings)
