@@ -37,6 +37,7 @@ TEMPLATE = (
     "{% for c in m['content'] %}{% if c['type'] == 'text' %}{{ c['text'] }}{% else %}<image>{% endif %}{% endfor %}{% endif %}"
     "{% for call in m['tool_calls'] or [] %}{{ call['function'] | tojson }}{% endfor %}{% endfor %}<assistant>"
 )
+RECEIVED = "weft_router_conversations_received_total"
 SCHEMA = {"type": "object", "properties": {"path": {"type": "string"}}}
 
 
@@ -84,11 +85,14 @@ class Chat:
     def ask(self) -> Turn:
         body = json.dumps({"model": "tiny", "temperature": 0} | self.body).encode()
         request = urllib.request.Request(Router.url + self.path, body, {"Content-Type": "application/json"})
+        received = metric(Router.admin, RECEIVED)
         try:
             with urllib.request.urlopen(request, timeout=PATIENCE) as response:
                 self.response = json.load(response)
         except urllib.error.HTTPError as error:
             raise AssertionError(error.read().decode()) from error
+        # A turn that comes within milliseconds is predicted without the blocks of the response.
+        await_that("the node has passed the conversation on", lambda: metric(Router.admin, RECEIVED) > received)
         with urllib.request.urlopen(f"{Router.admin}/explain/{response.headers['x-weft-request-id']}") as page:
             explained = json.load(page)
         return Turn(

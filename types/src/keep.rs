@@ -44,7 +44,7 @@ pub struct Kept {
 impl KeepRequest {
     /// Maximum number of blocks in one message: 16,384, a prompt of a million tokens in blocks of 64.
     pub const BLOCKS_MAX: usize = 16_384;
-    /// Longest time for which blocks are kept: 24 hours, as OpenAI's `prompt_cache_retention` has it.
+    /// Longest time for which blocks are kept: 24 hours, more than any API lets a client ask for.
     pub const SECONDS_MAX: u32 = 24 * 3600;
 }
 

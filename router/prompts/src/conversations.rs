@@ -30,6 +30,8 @@ metrics! {
     struct Metrics {
         /// Memory for the blocks that engines have made of earlier requests, at most `conversation_bytes`.
         bytes: IntGauge("weft_router_conversation_bytes"),
+        /// Requests whose blocks a node has passed on to this router, after their responses had ended.
+        received: IntCounter("weft_router_conversations_received_total"),
         /// Conversations that were forgotten because `conversation_bytes` was reached, the oldest first.
         evicted: IntCounter("weft_router_conversations_evicted_total"),
     }
@@ -104,6 +106,7 @@ impl Conversations {
             table.reaches.learn(conversation.key, outcome);
         }
         self.add(&mut table, conversation);
+        self.metrics.received.inc();
     }
 
     fn add(&self, table: &mut Table, conversation: Conversation) {
