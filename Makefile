@@ -72,6 +72,10 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 	$$sudo apt-get update -qq && \
 	$$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1) >/dev/null )
 
+# Runs a stage of the tests, and prints how long it took.
+timed = @start=$$(date +%s); ( $(2) ); status=$$?; echo "Stage '$(1)' took $$(( $$(date +%s) - start )) s."; exit $$status
+
+.PHONY: stage-models stage-versions stage-gpu stage-chart
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools crates versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
@@ -83,15 +87,25 @@ up: setup ## build weft, start a cluster on loopback, and replay a workload with
 	@echo "Starting a cluster, and replaying a workload on it three times, which takes a minute and a half ..."
 	@$(BUILT)/debug/weft up $(if $(TRACE),--trace $(TRACE)) $(ARGS)
 
-test: setup fault-tools ## run unit, simulation and multi-process tests, those of the packages and of the Helm chart that need no running cluster, `make versions` and `make models`
+test: setup fault-tools ## run unit, simulation and multi-process tests, those of the packages and of the Helm chart that need no running cluster, `make versions`, and `make models` without its families
 	@# Gets the engines while cargo builds: 4 GB, the first time. If that fails, it is tried again below.
 	@$(MAKE) versions-tools >/dev/null 2>&1 & $(MAKE) --no-print-directory crates; status=$$?; wait; exit $$status
-	@$(MAKE) --no-print-directory chart-tools || { echo "All tests of crates have passed. The chart's, and those with engines, did not run."; exit 1; }
-	WEFT=$(BUILT)/debug/weft PROGRAMS=$(BUILT)/debug target/chart/venv/bin/pytest -q -p no:cacheprovider tests/chart tests/packages
-	@$(MAKE) --no-print-directory versions-tools || { echo "All tests have passed but those with engines, which did not run."; exit 1; }
-	$(TEST_VERSIONS)
-	$(TEST_MODELS)
-	$(TEST_GPU)
+	@$(MAKE) --no-print-directory chart-tools versions-tools || { echo "All tests of crates have passed. The chart's, and those with engines, did not run."; exit 1; }
+	@# Each of these keeps one core busy. The longest come first.
+	@echo "Testing the connectors and the chart, two stages at a time. Each shows its output when it ends ..."
+	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target stage-models stage-versions stage-gpu stage-chart
+
+stage-models:
+	$(call timed,models,$(TEST_MODELS) test_checksum test_documentation test_identity test_verification)
+
+stage-versions:
+	$(call timed,versions,$(TEST_VERSIONS))
+
+stage-gpu:
+	$(call timed,gpu,$(TEST_GPU))
+
+stage-chart:
+	$(call timed,chart,WEFT=$(BUILT)/debug/weft PROGRAMS=$(BUILT)/debug target/chart/venv/bin/pytest -q -p no:cacheprovider tests/chart tests/packages)
 
 engines: setup wheel ## run tests with real engines on a CPU (installs vLLM, SGLang and LMCache, 4 GB)
 	@command -v redis-cli >/dev/null || $(call install,redis-tools)
@@ -288,9 +302,9 @@ doc: ## build the crates' documentation, and open it in a browser
 
 # The part of `make test` that cargo runs.
 crates:
-	$(WEFT_FOR_TESTS) --lib
-	$(CARGO) test --locked --workspace
-	CARGO_PROFILE_DEV_OPT_LEVEL=2 $(CARGO) test --locked -p weft-index --features shuttle --lib interleaved
+	$(call timed,build,$(WEFT_FOR_TESTS) --lib && $(CARGO) test --locked --workspace --no-run)
+	$(call timed,crates,$(CARGO) test --locked --workspace)
+	$(call timed,interleavings,CARGO_PROFILE_DEV_OPT_LEVEL=2 $(CARGO) test --locked -p weft-index --features shuttle --lib interleaved)
 
 # The part of `make verify` for Python.
 verify-python:
