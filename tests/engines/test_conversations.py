@@ -32,7 +32,8 @@ import tiny_models
 BLOCK = 32
 TEXTS = random.Random(0)
 TEMPLATE = (
-    "{{ preamble | default('') }}{% if tools %}{{ tools | tojson }}{% endif %}"
+    # With the description first, no two chats have a block in common.
+    "{{ preamble | default('') }}{% if tools %}{{ tools[0]['function']['description'] }}{{ tools | tojson }}{% endif %}"
     "{% for m in messages %}<{{ m['role'] }}>{% if m['content'] is string %}{{ m['content'] }}{% elif m['content'] %}"
     "{% for c in m['content'] %}{% if c['type'] == 'text' %}{{ c['text'] }}{% else %}<image>{% endif %}{% endfor %}{% endif %}"
     "{% for call in m['tool_calls'] or [] %}{{ call['function'] | tojson }}{% endfor %}{% endfor %}<assistant>"
@@ -271,7 +272,7 @@ class Everything(Conversations):
             flood = Chat({"type": "text", "text": text(1000)}, max_tokens=1)
             for _ in range(3):
                 flood.ask()
-        await_that("another prompt is evicted, but for the tools' beginning", lambda: self.in_memory(other) < 4 * BLOCK)
+        await_that("another prompt is evicted", lambda: self.in_memory(other) < whole // 2)
         self.assertEqual(self.in_memory(kept), whole)
 
 

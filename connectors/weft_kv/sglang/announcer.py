@@ -32,20 +32,31 @@ class Announcer:
         cache = scheduler.tree_cache
         self._session = session
         self._names_pairs = names_pairs
-        self._is_stored = getattr(getattr(cache, "cache_controller", None), "write_policy", None) == "write_through"
+        self._writes_through = getattr(getattr(cache, "cache_controller", None), "write_policy", None) == "write_through"
         self._has_failed = False
+        self._arrived: Any = None
+        hooks.add(scheduler, "_prefetch_kvcache", after=self._announce_prompt)
         finishing = next((name for name in FINISHING if hasattr(cache, name)), None)
         self._sees_ends = finishing is not None
         if finishing:
             hooks.add(cache, finishing, before=self._before_caching)
 
     def add_prompt(self, request: Any) -> None:
-        """A request has arrived, and has the key of its pages."""
+        """A request has arrived, and has the key of its pages. SGLang looks it up in its own cache next."""
+        self._arrived = request
+
+    def _announce_prompt(self) -> None:
+        request, self._arrived = self._arrived, None
+        if request is None:
+            return
         names = (getattr(request, "routing_key", None), request.rid)
         found = next(filter(None, (TAGGED.fullmatch(name) for name in names if isinstance(name, str))), None)
         access = self._session.access(wait=False) if found else None
         if found and access and (blocks := self._blocks(request, request.origin_input_ids, access.revision)) is not None:
-            access.client.announce_prompt(found[1], len(request.origin_input_ids), blocks, stored=self._is_stored)
+            # SGLang does not store pages again that it has itself, even if the node has evicted them.
+            on_device = request.prefix_len if hasattr(request, "prefix_len") else len(request.prefix_indices)
+            is_stored = self._writes_through and not on_device and not request.host_hit_length
+            access.client.announce_prompt(found[1], len(request.origin_input_ids), blocks, stored=is_stored)
             if self._sees_ends:
                 request.weft_announced = (found[1], len(blocks), access)
             else:
