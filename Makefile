@@ -46,6 +46,10 @@ BUILT = $(or $(CARGO_TARGET_DIR),target)
 # Builds weft for tests, with the whole workspace: a separate build would enable fewer features, and so build most crates twice.
 WEFT_FOR_TESTS = $(CARGO) build --locked --workspace --bin weft --bin weft-lab
 
+# Runs the crates' tests with that build. weft-tidy has to be left out: it shares dependencies with procedural macros, which
+# would then be built with another `lto`, and with them nearly all crates a second time.
+TEST_CRATES = $(CARGO) test --locked --workspace --exclude weft-tidy
+
 # Loads an image of that build into docker.
 IMAGE_FOR_TESTS = deploy/packages/image.py --programs $(BUILT)/debug weft:dev target/image.tar && docker load --quiet --input target/image.tar
 
@@ -302,8 +306,9 @@ doc: ## build the crates' documentation, and open it in a browser
 
 # The part of `make test` that cargo runs.
 crates:
-	$(call timed,build,$(WEFT_FOR_TESTS) --lib && $(CARGO) test --locked --workspace --no-run)
-	$(call timed,crates,$(CARGO) test --locked --workspace)
+	$(call timed,build,$(WEFT_FOR_TESTS) --lib && $(TEST_CRATES) --no-run)
+	$(call timed,tidy,$(CARGO) test --locked -p weft-tidy)
+	$(call timed,crates,$(TEST_CRATES))
 	$(call timed,interleavings,CARGO_PROFILE_DEV_OPT_LEVEL=2 $(CARGO) test --locked -p weft-index --features shuttle --lib interleaved)
 
 # The part of `make verify` for Python.
