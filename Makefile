@@ -3,6 +3,9 @@
 CARGO ?= cargo
 # A workload to replay instead of the built-in one: make up TRACE=conversation.jsonl.zst
 TRACE ?=
+# `make up ENGINE=vllm` runs real engines instead of simulated ones. MODEL is their model, also for `make rivals`.
+ENGINE ?=
+MODEL ?=
 # Number of seeds of `make sim`; or a seed to replay, and the number of its steps: make sim SEED=17 STEPS=40
 SEEDS ?= 5000
 SEED ?=
@@ -34,11 +37,14 @@ TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
 # Folder in which `make verify` installs ruff and mypy, and the Python code that they check, from connectors/.
 LINTERS ?= target/linters
-LINTED = . ../tests/dynamo ../tests/engines ../tests/llama-cpp ../tests/models ../tests/versions
+LINTED = . ../lab/real ../tests/dynamo ../tests/engines ../tests/llama-cpp ../tests/models ../tests/versions
 
 # Runs `make gpu` on a CPU, with a stand-in for the driver and a small model, once `versions-tools` is done.
 TEST_GPU = mkdir -p target/gpu/driver && ln -sf $(abspath $(BUILT))/debug/libweft_gpu_driver.so target/gpu/driver/libcuda.so.1 && \
 	LD_LIBRARY_PATH=$(abspath target/gpu/driver) $(ENGINES)/venv/bin/python tests/gpu/run.py --programs $(BUILT)/debug --out target/gpu
+
+# Runs a script of lab/real, with the programs in a folder.
+real = lab/real/run.sh $(abspath $(ENGINES) $(1)) $(2) $(if $(MODEL),--model '$(MODEL)') $(ARGS)
 
 # Cargo's target folder.
 BUILT = $(or $(CARGO_TARGET_DIR),target)
@@ -79,17 +85,25 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 # Runs a stage of the tests, and prints how long it took.
 timed = @start=$$(date +%s); ( $(2) ); status=$$?; echo "Stage '$(1)' took $$(( $$(date +%s) - start )) s."; exit $$status
 
-.PHONY: stage-models stage-versions stage-gpu stage-chart
+.PHONY: rivals engine-tools stage-models stage-versions stage-gpu stage-chart
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools crates versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
-up: setup ## build weft, start a cluster on loopback, and replay a workload without and with weft
+up: setup $(if $(ENGINE),engine-tools) ## build weft, start a cluster on loopback, and replay a workload without and with weft (ENGINE=vllm: chat with real engines; MODEL=…)
 	@echo "Building weft. The first time, this takes about 5 minutes on two idle cores, and 'make test' uses the same build ..."
+ifeq ($(ENGINE),)
 	@$(WEFT_FOR_TESTS)
 	@echo "Starting a cluster, and replaying a workload on it three times, which takes a minute and a half ..."
 	@$(BUILT)/debug/weft up $(if $(TRACE),--trace $(TRACE)) $(ARGS)
+else
+	@$(WEFT_FOR_TESTS) --lib
+	@$(call real,$(BUILT)/debug,up)
+endif
+
+rivals: engine-tools release ## compare weft with vLLM's offloading and LMCache below real engines, on GPUs if there are some (MODEL=…; ARGS='--only weft')
+	@$(call real,$(dir $(RELEASED)),rivals)
 
 test: setup fault-tools ## run unit, simulation and multi-process tests, those of the packages and of the Helm chart that need no running cluster, `make versions`, and `make models` without its families
 	@# Gets the engines while cargo builds: 4 GB, the first time. If that fails, it is tried again below.
@@ -316,13 +330,18 @@ verify-python:
 	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)
 	@[ -d $(LINTERS) ] || python3 -m venv $(LINTERS)
 	@$(LINTERS)/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
-	cd connectors && export PATH=$(abspath $(LINTERS))/bin:$$PATH && ruff check $(LINTED) && ruff format --check $(LINTED) && mypy
+	cd connectors && export PATH=$(abspath $(LINTERS))/bin:$$PATH && ruff check $(LINTED) && ruff format --check $(LINTED) && mypy && \
+		mypy --ignore-missing-imports ../lab/real
 
-# Gets the engines for a CPU, and the classes of other versions of vLLM.
-versions-tools:
+# What vLLM needs of Debian.
+engine-tools:
+	@[ "$(or $(ENGINE),vllm)" = vllm ] || { echo "ENGINE is '$(ENGINE)': expected vllm, or nothing for simulated engines"; exit 1; }
 	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)
 	@# vLLM's kernels for CPUs link it.
 	@PATH=$$PATH:/sbin ldconfig -p | grep -q libnuma || $(call install,libnuma1)
+
+# Gets the engines for a CPU, and the classes of other versions of vLLM.
+versions-tools: engine-tools
 	@tests/engines/install.sh $(ENGINES)/venv && $(ENGINES)/venv/bin/python tests/versions/wheels.py $(VERSIONS) $(VLLM) || { \
 		echo "The engines, or vLLM's classes, are missing. They take Python with venv (apt-get install python3-venv), and packages from PyPI."; \
 		exit 1; }

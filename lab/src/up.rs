@@ -28,6 +28,7 @@ use weft_service::shutdown;
 use weft_store::disk::FolderLock;
 use weft_types::ByteSize;
 
+use self::child::Process;
 pub(crate) use self::plan::{ENGINES, NODES, Sizing, write_model};
 use self::plan::{Plan, Stack};
 use self::supervisor::{Restart, Supervisor};
@@ -62,6 +63,9 @@ pub(crate) struct UpArgs {
     /// Start the cluster without replaying a workload.
     #[arg(long)]
     pub(crate) no_replay: bool,
+    /// Start no simulated engines, and replay nothing: for real engines, which attach to the nodes' sockets.
+    #[arg(long, conflicts_with_all = ["once", "trace", "prefill_engines"])]
+    pub(crate) no_engines: bool,
     /// Stop after the replay instead of serving until Ctrl-C.
     #[arg(long, conflicts_with = "no_replay")]
     pub(crate) once: bool,
@@ -192,29 +196,30 @@ async fn stop(fleet: &mut Supervisor) {
 async fn drive(args: &UpArgs, plan: &Plan, fleet: &mut Supervisor) -> anyhow::Result<()> {
     write_model(&plan.model())?;
     // Prepare the workload first: if the trace cannot be read, no cluster is started and the last run's files are kept.
-    let workload = if args.no_replay { None } else { Some(show::prepare(args, plan).await?) };
+    let workload = if args.no_replay || args.no_engines { None } else { Some(show::prepare(args, plan).await?) };
     for addr in plan.listening() {
         supervisor::wait_until_free(addr).await?;
     }
     let taken = || format!("port {} is not available: choose another with --port", args.port);
     supervisor::wait_until_free(plan.clients(true)).await.with_context(taken)?;
     plan.prepare()?;
-    show::step("starting 3 metadata members, 2 nodes, 4 simulated engines and a router");
-    start(plan, fleet).await?;
+    let engines = if args.no_engines { Vec::new() } else { plan.engines(true)? };
+    show::step(&format!("starting 3 metadata members, 2 nodes, {} simulated engines and a router", engines.len()));
+    start(plan, fleet, &engines).await?;
     if let Some(workload) = workload {
         show::replay(args, plan, fleet, &workload).await?;
     }
     if args.once {
         return Ok(());
     }
-    show::urls(plan, &args.state);
+    show::urls(plan, args);
     std::future::pending().await
 }
 
-async fn start(plan: &Plan, fleet: &mut Supervisor) -> anyhow::Result<()> {
+async fn start(plan: &Plan, fleet: &mut Supervisor, engines: &[Process]) -> anyhow::Result<()> {
     fleet.start(&plan.metadata()?).await?;
     fleet.start(&plan.nodes()?).await?;
-    fleet.start(&plan.engines(true)?).await?;
+    fleet.start(engines).await?;
     fleet.start(&[plan.router(Stack::Whole)?]).await
 }
 
@@ -230,7 +235,7 @@ pub(crate) async fn with<T>(
     let plan = Plan::new(state, subnet, Plan::CLIENTS_PORT, sizing);
     write_model(&plan.model())?;
     plan.prepare()?;
-    let done = match start(&plan, &mut fleet).await {
+    let done = match start(&plan, &mut fleet, &plan.engines(true)?).await {
         Ok(()) => work(plan.router_url(true)).await,
         Err(error) => Err(error),
     };

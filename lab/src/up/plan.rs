@@ -235,7 +235,8 @@ impl Plan {
         each.collect()
     }
 
-    fn socket(&self, node: u8) -> PathBuf {
+    /// Socket of a node, to which engines attach.
+    pub(super) fn socket(&self, node: u8) -> PathBuf {
         self.data().join(format!("node-{node}")).join("socket").join("engine.sock")
     }
 

@@ -1,7 +1,6 @@
 //! Output of `weft up`: its steps, the three replays side by side, the plot, and the URLs of the cluster.
 
 use std::io::Write;
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
@@ -144,13 +143,22 @@ async fn run(
 }
 
 /// Prints the URLs of the processes, and commands to try.
-pub(super) fn urls(plan: &Plan, state: &Path) {
+pub(super) fn urls(plan: &Plan, args: &UpArgs) {
+    let state = &args.state;
     let router = plan.router_url(true);
-    println!("weft is up. OpenAI API: {router}/v1   try:\n");
-    println!("  curl {router}/v1/chat/completions -H 'content-type: application/json' \\");
-    println!(
-        "    -d '{{\"model\":\"sim-8b\",\"max_tokens\":16,\"messages\":[{{\"role\":\"user\",\"content\":\"hello weft\"}}]}}'\n"
-    );
+    if args.no_engines {
+        println!("weft is up. OpenAI API: {router}/v1   it serves the engines that attach to these sockets:\n");
+        for number in 1..=plan.node_count() {
+            println!("  {}", plan.socket(number).display());
+        }
+        println!();
+    } else {
+        println!("weft is up. OpenAI API: {router}/v1   try:\n");
+        println!("  curl {router}/v1/chat/completions -H 'content-type: application/json' \\");
+        println!(
+            "    -d '{{\"model\":\"sim-8b\",\"max_tokens\":16,\"messages\":[{{\"role\":\"user\",\"content\":\"hello weft\"}}]}}'\n"
+        );
+    }
     println!("metrics and state (/metrics, /state):");
     for number in 1..=MEMBERS {
         println!("  metadata-{number}  {}", plan.admin_url("metadata", number));

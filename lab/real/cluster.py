@@ -1,0 +1,47 @@
+"""weft on the testbed: `weft up` without simulated engines."""
+
+import json
+import urllib.request
+from pathlib import Path
+
+import engine
+from process import Process
+from testbed import Testbed
+
+
+class Cluster(Process):
+    """Three metadata members, a node with `memory` bytes for each host, and a router. It restarts those that end."""
+
+    def __init__(self, testbed: Testbed, logs: Path, memory: int) -> None:
+        self._testbed = testbed
+        self.state = testbed.state / "weft"
+        self.url = f"http://{testbed.subnet}.31:8080"
+        self.console = f"http://{testbed.subnet}.31:7421"
+        command = [str(testbed.weft), "up", "--no-engines", f"--state={self.state}", f"--subnet={testbed.subnet}"]
+        super().__init__("weft", [*command, f"--host-memory={memory >> 10}KiB"], logs)
+        self.wait_until(lambda: "weft is up" in self.log.read_text())
+
+    def connector(self, host: int) -> dict[str, object]:
+        """Return the `--kv-transfer-config` of a host's engine."""
+        socket = self.state / f"data/node-{host}/socket/engine.sock"
+        return {
+            "kv_connector": "WeftConnector",
+            "kv_connector_module_path": "weft_kv.vllm",
+            "kv_role": "kv_both",
+            "kv_load_failure_policy": "recompute",
+            "kv_connector_extra_config": {
+                "socket": str(socket),
+                "endpoint": engine.name(host),
+                "url": engine.url(self._testbed, host),
+            },
+        }
+
+    def pids(self) -> dict[str, int]:
+        """Return the running processes by their names."""
+        listed = json.loads((self.state / "up.json").read_text())
+        return {name: entry["pid"] for name, entry in listed.items() if entry.get("pid")}
+
+    def healthy_engines(self) -> int:
+        """Return the number of engines to which the router sends requests."""
+        with urllib.request.urlopen(f"{self.console}/console/state", timeout=30) as response:
+            return sum(endpoint["state"] == "healthy" for endpoint in json.load(response)["endpoints"])

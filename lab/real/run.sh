@@ -1,0 +1,37 @@
+#!/bin/sh
+# Installs what a script of this folder needs, and runs it: run.sh ENGINES BUILT up|rivals [ARGUMENT…]
+# ENGINES is the folder for the installation. BUILT has weft, weft-lab and the wheel's library.
+set -eu
+ENGINES=$1 BUILT=$2 SCRIPT=$3
+shift 3
+HERE=$(dirname "$(readlink -f "$0")")
+TESTS=$HERE/../../tests
+PIP="-m pip install --disable-pip-version-check"
+
+if nvidia-smi -L 2>/dev/null | grep -q '^GPU'; then
+    VENV=$ENGINES/gpu
+    version() { sed -n "s/^$1=//p" "$TESTS/engines/install.sh"; }
+    [ -e "$VENV/installed" ] || {
+        python3 -m venv "$VENV"
+        "$VENV/bin/python" $PIP "vllm==$(version VLLM)" "lmcache==$(version LMCACHE)" "nixl==$(version NIXL)"
+        : >"$VENV/installed"
+    }
+else
+    VENV=$ENGINES/venv
+    "$TESTS/engines/install.sh" "$VENV"
+fi
+PATH=$VENV/bin:$PATH
+
+if [ "$SCRIPT" = rivals ]; then
+    # `vllm bench serve` reads its requests with pandas.
+    python -c 'import pandas' 2>/dev/null || python $PIP --no-warn-conflicts pandas
+    PATH=$PATH:$ENGINES/valkey/bin
+    command -v valkey-server >/dev/null || {
+        echo "Installing Valkey from conda-forge ..."
+        python $PIP --quiet --no-warn-conflicts py-rattler==0.30.0
+        python "$TESTS/chart/from_conda_forge.py" valkey-server==9.1.0 "$ENGINES/valkey"
+    }
+fi
+
+"$TESTS/engines/package.sh" "$BUILT" "$ENGINES/package-$SCRIPT"
+PYTHONPATH=$ENGINES/package-$SCRIPT exec python "$HERE/$SCRIPT.py" --weft "$BUILT/weft" "$@"
