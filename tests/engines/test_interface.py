@@ -104,7 +104,7 @@ class Interface(unittest.TestCase):
         self.assertEqual({name for name in messages if not SUSPECT.match(name)}, {"GetWeightsByNameReqInput"})
 
     def test_vllm_listens_at_the_loopback_address_of_our_documentation(self):
-        documentation = (Path(__file__).parents[2] / "docs" / "engines.md").read_text()
+        documentation = (Path(__file__).parents[2] / "docs" / "kv-events.md").read_text()
         self.assertTrue(LOOPBACK in documentation)
         self.assertTrue(ZmqEventPublisher._is_bind_endpoint(LOOPBACK))  # noqa: SLF001
 
