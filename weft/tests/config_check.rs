@@ -87,7 +87,7 @@ fn files_and_addresses_in_the_configuration_are_checked() {
         ("host_memory=1000TiB".to_owned(), " GiB: leave some for the engines"),
         ("host_memory=0B".to_owned(), "host_memory is 0B: expected at least 2MiB"),
         ("contract_memory=1MiB".to_owned(), "contract_memory is 1MiB: expected at least 2MiB"),
-        ("disk.size=1MiB".to_owned(), "expected at least 4 segments"),
+        ("disk.size=1MiB".to_owned(), "expected 4 to 65536 segments"),
         ("object.url=ftp://x".to_owned(), "expected s3://"),
         ("object.size=127MiB".to_owned(), "at least 128MiB"),
         ("resp={ listen = '127.0.0.1:6379', memory = '1MiB' }".to_owned(), "at least 4MiB"),
