@@ -35,9 +35,10 @@ VERSIONS ?= target/versions
 TEST_VERSIONS = tests/versions/run.sh $(abspath $(ENGINES)/venv/bin/python $(VERSIONS) $(BUILT)/debug) $(VLLM)
 TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
-# Folder in which `make verify` installs ruff and mypy, and the Python code that they check, from connectors/.
+# Folder in which `make verify` installs ruff, mypy and cargo-deny, and the Python code to check, from connectors/.
 LINTERS ?= target/linters
-LINTED = . ../lab/real ../tests/dynamo ../tests/engines ../tests/llama-cpp ../tests/models ../tests/versions
+DENY = $(LINTERS)/conda/bin/cargo-deny
+LINTED = . ../lab/real ../tests/skips ../tests/dynamo ../tests/engines ../tests/llama-cpp ../tests/models ../tests/versions
 
 # Runs `make gpu` on a CPU, with a stand-in for the driver and a small model, once `versions-tools` is done.
 TEST_GPU = mkdir -p target/gpu/driver && ln -sf $(abspath $(BUILT))/debug/libweft_gpu_driver.so target/gpu/driver/libcuda.so.1 && \
@@ -105,13 +106,17 @@ endif
 rivals: engine-tools release ## compare weft with vLLM's offloading and LMCache below real engines, on GPUs if there are some (MODEL=…; ARGS='--only weft')
 	@$(call real,$(dir $(RELEASED)),rivals)
 
+# File in which tests note that they were skipped.
+test: export SKIPS = $(abspath target/skips)
 test: setup fault-tools ## run unit, simulation and multi-process tests, those of the packages and of the Helm chart that need no running cluster, `make versions`, and `make models` without its families
+	@mkdir -p target && : > $(SKIPS)
 	@# Gets the engines while cargo builds: 4 GB, the first time. If that fails, it is tried again below.
 	@$(MAKE) versions-tools >/dev/null 2>&1 & $(MAKE) --no-print-directory crates; status=$$?; wait; exit $$status
 	@$(MAKE) --no-print-directory chart-tools versions-tools || { echo "All tests of crates have passed. The chart's, and those with engines, did not run."; exit 1; }
 	@# Each of these keeps one core busy. The longest come first.
 	@echo "Testing the connectors and the chart, two stages at a time. Each shows its output when it ends ..."
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target stage-models stage-versions stage-gpu stage-chart
+	@tests/skips/report.sh $(SKIPS)
 
 stage-models:
 	$(call timed,models,$(TEST_MODELS) test_checksum test_documentation test_identity test_verification)
@@ -123,7 +128,8 @@ stage-gpu:
 	$(call timed,gpu,$(TEST_GPU))
 
 stage-chart:
-	$(call timed,chart,WEFT=$(BUILT)/debug/weft PROGRAMS=$(BUILT)/debug target/chart/venv/bin/pytest -q -p no:cacheprovider tests/chart tests/packages)
+	$(call timed,chart,WEFT=$(BUILT)/debug/weft PROGRAMS=$(BUILT)/debug PYTHONPATH=tests/skips \
+		target/chart/venv/bin/pytest -q -p no:cacheprovider -p note_skips tests/chart tests/packages)
 
 engines: setup wheel ## run tests with real engines on a CPU (installs vLLM, SGLang and LMCache, 4 GB)
 	@command -v redis-cli >/dev/null || $(call install,redis-tools)
@@ -187,8 +193,9 @@ upgrade: setup ## replace the processes of the last release, one by one and unde
 	$(WEFT_FOR_TESTS)
 	@tests/upgrade/rolling.py --weft $(BUILT)/debug/weft $(if $(filter command,$(origin RELEASED)),--released $(RELEASED))
 
-verify: setup verify-python ## check formatting, lints, types and documentation, without changing files
+verify: setup verify-python $(DENY) ## check formatting, lints, types, licences and documentation, without changing files
 	$(CARGO) fmt --all --check
+	$(DENY) --locked --log-level error check bans licenses sources
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	@# A router alone, which needs other code only in the package weft.
 	$(CARGO) clippy --locked --workspace --no-default-features --bin weft -- -D warnings
@@ -310,10 +317,9 @@ profile: setup ## update the router's optimisation profile for `make release` (t
 	@command -v curl >/dev/null || $(call install,curl)
 	deploy/profile.sh
 
-deny: ## check the dependencies' licences, advisories and sources (installs cargo-deny)
-	@command -v cargo-deny >/dev/null || $(CARGO) install --locked cargo-deny
-	$(CARGO) deny check bans licenses sources
-	$(CARGO) deny check advisories
+deny: $(DENY) ## check the dependencies' licences, advisories and sources (installs cargo-deny)
+	$(DENY) check bans licenses sources
+	$(DENY) check advisories
 
 doc: ## build the crates' documentation, and open it in a browser
 	$(CARGO) doc --workspace --no-deps --open
@@ -332,6 +338,12 @@ verify-python:
 	@$(LINTERS)/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
 	cd connectors && export PATH=$(abspath $(LINTERS))/bin:$$PATH && ruff check $(LINTED) && ruff format --check $(LINTED) && mypy && \
 		mypy --ignore-missing-imports ../lab/real
+
+$(DENY):
+	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)
+	@[ -x $(LINTERS)/bin/pip ] || python3 -m venv $(LINTERS)
+	@$(LINTERS)/bin/pip install --quiet --disable-pip-version-check py-rattler==0.30.0
+	$(LINTERS)/bin/python tests/chart/from_conda_forge.py cargo-deny==0.19.0 $(LINTERS)/conda
 
 # What vLLM needs of Debian.
 engine-tools:

@@ -1,11 +1,27 @@
-//! Test helpers for all crates: waiting with a timeout whose error names the waiting line, and addresses whose ports no
-//! other test takes.
+//! Test helpers for all crates: waiting with a timeout whose error names the waiting line, addresses whose ports no
+//! other test takes, and a record of tests that could not run.
 
 use std::fmt::Display;
+use std::fs::OpenOptions;
+use std::io::Write;
 use std::net::Ipv4Addr;
 use std::panic::Location;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+
+/// Says that the running test lacks a prerequisite, and notes it in the file `SKIPS`, which `make test` shows at its end.
+///
+/// # Panics
+/// If that file cannot be written.
+pub fn skipped(why: impl Display) {
+    let test = std::thread::current();
+    let line = format!("{} {}\n", test.name().unwrap_or("unnamed"), why.to_string().replace('\n', " "));
+    _ = write!(std::io::stderr(), "SKIPPED: {line}");
+    if let Some(skips) = std::env::var_os("SKIPS") {
+        let file = OpenOptions::new().create(true).append(true).open(skips);
+        file.and_then(|mut file| file.write_all(line.as_bytes())).expect("SKIPS names a file that can be written");
+    }
+}
 
 /// Timeout of [`in_time`]. Far longer than anything takes even on a slow machine: it only ends tests that hang.
 pub const PATIENCE: Duration = Duration::from_secs(120);

@@ -314,7 +314,9 @@ mod tests {
         let hosts = match Hosts::make() {
             Ok(hosts) => hosts,
             Err(reason) => {
-                return eprintln!("SKIPPED: this test needs iproute2, and root outside of containers: {reason}");
+                return weft_service::testing::skipped(format!(
+                    "needs iproute2, and root outside of containers: {reason}"
+                ));
             }
         };
         // On a thread of its own, since `bind` moves the thread into another network namespace.

@@ -16,14 +16,14 @@ const FOLDER: &str = "/sys/kernel/mm/hugepages/hugepages-2048kB";
 fn memory_and_its_journal_fit_on_as_many_huge_pages_as_were_given() {
     let pages = match Reserved::new() {
         Ok(pages) => pages,
-        Err(why) => return eprintln!("SKIPPED, nothing is shown: {why}"),
+        Err(why) => return weft_service::testing::skipped(why),
     };
     let contract = Checksum::from_u64(1);
     let memory = u64::from(PAGES) << 21;
     let geometry = Geometry::within(1 << 20, memory).unwrap();
     let region = Region::create("weft-test", geometry).unwrap();
     if !region.is_huge() && pages.are_in_use().unwrap() {
-        return eprintln!("SKIPPED, nothing is shown: another process took some of the huge pages");
+        return weft_service::testing::skipped("another process took some of the huge pages");
     }
     assert!(region.is_huge());
     drop(region.journal(contract).unwrap());

@@ -10,7 +10,7 @@ use weft_chaos::{Storm, possible};
 #[tokio::test(flavor = "multi_thread")]
 async fn no_check_fails_during_faults() {
     if let Err(why) = possible() {
-        eprintln!("SKIPPED, nothing is shown: {why:#}");
+        weft_service::testing::skipped(format!("{why:#}"));
         return;
     }
     let state = tempfile::tempdir().unwrap();

@@ -174,7 +174,7 @@ mod tests {
 
     /// `None`: it takes rights that not everybody has.
     fn open(link: Link) -> Option<Network> {
-        Network::open(link, "cubic").inspect_err(|why| eprintln!("SKIPPED, nothing is shown: {why:#}")).ok()
+        Network::open(link, "cubic").inspect_err(|why| weft_service::testing::skipped(format!("{why:#}"))).ok()
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use weft_policy::Overlap;
+use weft_prompts::prompt::FoundBy;
 use weft_types::BlockSize;
 
 use smallvec::smallvec;
@@ -181,6 +182,7 @@ fn tokens_that_were_expected_but_computed_are_a_miss_and_reused_ones_are_not() {
     let guessed = sample.last(|record| {
         record.attempts[0].picked = considered("e1", Overlap::default(), 640);
         record.prompt.counted = false;
+        record.prompt.found_by = FoundBy::History;
         record.usage = Some(Usage { prompt_tokens: 320, cached_tokens: Some(320) });
     });
     assert_eq!(guessed, [], "all of it, in the engine's own count");
