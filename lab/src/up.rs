@@ -220,7 +220,12 @@ async fn start(plan: &Plan, fleet: &mut Supervisor, engines: &[Process]) -> anyh
     fleet.start(&plan.metadata()?).await?;
     fleet.start(&plan.nodes()?).await?;
     fleet.start(engines).await?;
-    fleet.start(&[plan.router(Stack::Whole)?]).await
+    let mut router = plan.router(Stack::Whole)?;
+    if engines.is_empty() {
+        // It will only be ready once an engine has attached.
+        router.path = "/live";
+    }
+    fleet.start(&[router]).await
 }
 
 /// Starts a cluster in `state`, a folder of its own, passes the URL of its router to `work`, and stops the cluster when
