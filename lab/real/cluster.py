@@ -21,8 +21,8 @@ class Cluster(Process):
         super().__init__("weft", [*command, f"--host-memory={memory >> 10}KiB"], logs)
         self.wait_until(lambda: "weft is up" in self.log.read_text())
 
-    def connector(self, host: int) -> dict[str, object]:
-        """Return the `--kv-transfer-config` of a host's engine."""
+    def connector(self, host: int, **settings: float) -> dict[str, object]:
+        """Return the `--kv-transfer-config` of a host's engine, with further settings of the connector."""
         socket = self.state / f"data/node-{host}/socket/engine.sock"
         return {
             "kv_connector": "WeftConnector",
@@ -33,6 +33,7 @@ class Cluster(Process):
                 "socket": str(socket),
                 "endpoint": engine.name(host),
                 "url": engine.url(self._testbed, host),
+                **settings,
             },
         }
 

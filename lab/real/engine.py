@@ -47,6 +47,8 @@ class Engine(Process):
         else:
             threads = max(1, len(os.sched_getaffinity(0)) // len(HOSTS))
             own |= {"VLLM_CPU_KVCACHE_SPACE": "1", "VLLM_CPU_OMP_THREADS_BIND": "nobind", "OMP_NUM_THREADS": str(threads)}
+            # Without a worker process, which would take half a minute to import vLLM once more.
+            own["VLLM_ENABLE_V1_MULTIPROCESSING"] = "0"
             command.append("--enforce-eager")
         super().__init__(name(host), [*command, *options], logs, {**own, **(environment or {})})
         if testbed.gpus == 1:

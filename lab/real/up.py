@@ -66,23 +66,20 @@ class Chat:
         del self._messages[1:]
 
 
-def kill_and_restart(engine: Engine) -> None:
-    """Kill an engine. It is back once it has loaded its model again."""
-    step(f"kill -9 {engine.name}, and starting it again")
-    engine.kill()
-    engine.start()
-
-
 def demonstrate(chat: Chat, engines: dict[str, Engine]) -> None:
     """Chat, kill the engine that has the chat, and chat on."""
     for question in ("What is weft?", "What do its routers do?"):
         print(f"> {question}")
         chat.ask(question)
-    kill_and_restart(engines[chat.engine])
+    killed = engines[chat.engine]
+    step(f"kill -9 {killed.name}\n")
+    killed.kill()
     question = "Where does it store the cache?"
     print(f"> {question}")
     if not chat.ask(question):
         sys.exit(f"{chat.engine} found nothing in the cache: see its log, {engines[chat.engine].log}")
+    step(f"starting {killed.name} again\n")
+    killed.start()
 
 
 def converse(chat: Chat, engines: dict[str, Engine]) -> None:
@@ -94,7 +91,9 @@ def converse(chat: Chat, engines: dict[str, Engine]) -> None:
         except EOFError:
             return
         if line == "/kill":
-            kill_and_restart(engines[chat.engine])
+            step(f"kill -9 {chat.engine}, and starting it again\n")
+            engines[chat.engine].kill()
+            engines[chat.engine].start()
         elif line == "/new":
             chat.forget()
         elif line:
@@ -114,7 +113,9 @@ def run(testbed: Testbed, *, once: bool) -> None:
         step(f"starting 2 engines of vLLM on {'GPUs' if testbed.gpus else 'the CPU'}, which takes a minute or two (logs: {logs})")
         engines = {}
         for host in HOSTS:
-            engine = Engine(testbed, host, logs, cluster.connector(host), [f"--max-model-len={CONTEXT_TOKENS}"])
+            # The build is not optimised, and all processes share the cores. A load never takes longer than computing would.
+            connector = cluster.connector(host, load_deadline=20)
+            engine = Engine(testbed, host, logs, connector, [f"--max-model-len={CONTEXT_TOKENS}"])
             stack.callback(engine.stop)
             engines[engine.name] = engine
         stack.callback(step, "stopping")
