@@ -14,7 +14,7 @@ class Cluster(Process):
 
     def __init__(self, testbed: Testbed, logs: Path, memory: int) -> None:
         self._testbed = testbed
-        self.state = testbed.state / "weft"
+        self.state = testbed.state / "cluster"
         self.url = f"http://{testbed.subnet}.31:8080"
         self.console = f"http://{testbed.subnet}.31:7421"
         command = [str(testbed.weft), "up", "--no-engines", f"--state={self.state}", f"--subnet={testbed.subnet}"]
