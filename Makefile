@@ -93,7 +93,7 @@ help: ## list all targets
 	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
 up: setup $(if $(ENGINE),engine-tools) ## build weft, start a cluster on loopback, and replay a workload without and with weft (ENGINE=vllm: chat with real engines; MODEL=…)
-	@echo "Building weft. The first time, this takes about 5 minutes on two idle cores, and 'make test' uses the same build ..."
+	@echo "Building weft. The first time, this takes 5 to 15 minutes on two cores, and 'make test' uses the same build ..."
 ifeq ($(ENGINE),)
 	@$(WEFT_FOR_TESTS)
 	@echo "Starting a cluster, and replaying a workload on it three times, which takes a minute and a half ..."
@@ -307,7 +307,7 @@ peers: release ## compare with other software: routers (haproxy, vllm-router, sg
 	$(RELEASED) bench transfer --peers $(PEERS); status=$$?; $(RELEASED) bench router --peers $(PEERS) && exit $$status
 
 release: setup ## build the release binaries reproducibly, and print their SHA-256
-	@echo "Building weft (the first time takes about a quarter of an hour on two cores) ..."
+	@echo "Building weft (the first time takes up to half an hour on two cores) ..."
 	deploy/release.sh
 
 packages: release ## build the packages of a release in target/packages (Debian 12 or later; ARGS='--image REGISTRY/weft')
