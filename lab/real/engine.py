@@ -1,5 +1,6 @@
 """A `vllm serve` on one of the testbed's hosts."""
 
+import contextlib
 import json
 import os
 import sys
@@ -8,12 +9,14 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+import psutil
 from prometheus_client.parser import text_string_to_metric_families
 
 from process import Process, listens
 from testbed import HOSTS, Testbed
 
 PORT = 8000
+OFFLOAD_FILES = "/dev/shm/vllm_offload_"  # noqa: S108
 PAGE_TOKENS = 32
 """vLLM's block size: the smallest that it has on a CPU."""
 
@@ -54,6 +57,17 @@ class Engine(Process):
         if testbed.gpus == 1:
             # While vLLM finds out how much of the device's memory it can use, no other engine may take any.
             self.wait_until_ready()
+
+    def stop(self) -> None:
+        """Stop it, and free the host memory that vLLM's offloading leaves behind."""
+        mapped: set[str] = set()
+        with contextlib.suppress(psutil.Error):
+            for child in psutil.Process(self.pid).children(recursive=True):
+                mapped |= {region.path for region in child.memory_maps()}
+        super().stop()
+        for path in mapped:
+            if path.startswith(OFFLOAD_FILES):
+                Path(path).unlink(missing_ok=True)
 
     def wait_until_ready(self) -> None:
         """Wait until it serves."""
