@@ -1,12 +1,14 @@
-//! All messages of the metadata service, and those of nodes about identities and conversations, by method number: each is
+//! All messages of the metadata service, and those of nodes about identities, conversations and rails, by method number: each is
 //! refused, or decoded so that encoding it again is stable.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use weft_metadata_proto::v1::method::*;
-use weft_node::{AskHeir, AskIdentities, AskRevisions};
+use weft_node::{AskHeir, AskIdentities, AskRevisions, CheckRails};
+use weft_rdma::{Accepted, ConnectRequest, LendRequest, Loan};
+use weft_transport::RailAddresses;
 use weft_types::rpc::{Message, Method};
-use weft_types::{AskPrompt, AskStored, FindConversation, FollowConversations, Remember};
+use weft_types::{AskFetchSpeed, AskPrompt, AskStored, FindConversation, FollowConversations, Remember};
 
 fn both<M: Method>(bytes: &[u8]) {
     same::<M::Request>(bytes);
@@ -56,6 +58,18 @@ fuzz_target!(|input: (u8, &[u8])| {
         FollowConversations::ID => both::<FollowConversations>(bytes),
         FindConversation::ID => both::<FindConversation>(bytes),
         AskStored::ID => both::<AskStored>(bytes),
+        AskFetchSpeed::ID => both::<AskFetchSpeed>(bytes),
+        CheckRails::ID => both::<CheckRails>(bytes),
+        // The transport's own methods.
+        91 => same::<RailAddresses>(bytes),
+        92 => {
+            same::<ConnectRequest>(bytes);
+            same::<Accepted>(bytes);
+        }
+        93 => {
+            same::<LendRequest>(bytes);
+            same::<Loan>(bytes);
+        }
         _ => {}
     }
 });

@@ -7,8 +7,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use weft_rdma::RdmaConfig;
 use weft_service::address::{self, Addresses};
 use weft_service::config::{IdentityFiles, duration};
+use weft_transport::RailSpec;
 use weft_types::{BlockSize, ByteSize, EndpointId, NodeId};
 
 use crate::{Folders, ObjectConfig, RespConfig};
@@ -38,6 +40,20 @@ pub struct Config {
     /// moves some 1.5 GB/s. Default: a quarter of the host's processors, 1 to 8.
     #[serde(default = "default_bulk_threads")]
     pub bulk_threads: NonZero<usize>,
+    /// Whether the kernel encrypts and decrypts blocks over TCP, if it has the module `tls`, so that network cards can do
+    /// it. Default true.
+    #[serde(default = "default_bulk_kernel_tls")]
+    pub bulk_kernel_tls: bool,
+    /// Network cards over which blocks are fetched side by side, at the port of `bulk`: interfaces (`eth1`), networks
+    /// (`10.1.0.0/16`) or addresses, in the same order on all hosts. Default: none, so all blocks use the address `bulk`.
+    #[serde(default)]
+    pub rails: Vec<RailSpec>,
+    /// Time without data after which a fetch leaves a rail, or a port with RDMA, for another way. Default 300ms.
+    #[serde(default = "default_rail_timeout", with = "duration")]
+    pub rail_timeout: Duration,
+    /// Fetches by RDMA. `{}` uses all active ports. Default: none.
+    #[serde(default)]
+    pub rdma: Option<RdmaConfig>,
     /// TCP address of the admin port: probes, metrics and state, all read-only. Default 127.0.0.1:7411.
     #[serde(default = "default_admin", deserialize_with = "address::own")]
     pub admin: SocketAddr,
@@ -246,6 +262,15 @@ fn default_bulk_tcp() -> bool {
     true
 }
 
+fn default_bulk_kernel_tls() -> bool {
+    true
+}
+
+/// Half as much again as Linux waits before it sends a lost segment again.
+fn default_rail_timeout() -> Duration {
+    Duration::from_millis(300)
+}
+
 /// 8 threads fill a link of 100 Gb/s, and the other processors are left to the engine.
 fn default_bulk_threads() -> NonZero<usize> {
     let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
@@ -316,6 +341,10 @@ impl Config {
             bulk: default_bulk(),
             bulk_tcp: default_bulk_tcp(),
             bulk_threads: default_bulk_threads(),
+            bulk_kernel_tls: default_bulk_kernel_tls(),
+            rails: Vec::new(),
+            rail_timeout: default_rail_timeout(),
+            rdma: None,
             admin: default_admin(),
             socket: default_socket(),
             allow_uids: Vec::new(),

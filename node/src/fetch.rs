@@ -53,6 +53,7 @@ use self::shares::SHARE_BYTES;
 use self::streams::{Clues, Landing, SILENCE_MAX};
 use crate::directory::Directory;
 use crate::disk::Disk;
+use crate::gather::Gather;
 use crate::inspect::FlightInspected;
 use crate::metrics::Metrics;
 use crate::object::Objects;
@@ -121,12 +122,25 @@ pub(crate) struct Fetcher {
     tasks: TaskTracker,
 }
 
-/// The transport to peers, the directory of what they hold, and their state.
+/// What it takes to fetch from peers.
+#[derive(Debug)]
+pub(crate) struct PeerAccess {
+    pub(crate) bulk: Arc<dyn Carrier>,
+    /// Knows what they hold.
+    pub(crate) directory: Arc<dyn Directory>,
+    /// Decides when what has arrived is reported.
+    pub(crate) gather: Arc<Gather>,
+}
+
+/// That, and the state of the peers.
 #[derive(Debug)]
 struct Remote {
     bulk: Arc<dyn Carrier>,
     directory: Arc<dyn Directory>,
+    gather: Arc<Gather>,
     peers: Peers,
+    /// Speed of whole flights, over all their streams and peers.
+    pace: Mutex<Pace>,
 }
 
 impl Fetcher {
@@ -134,12 +148,18 @@ impl Fetcher {
     pub(crate) fn new(
         disk: Option<Arc<Disk>>,
         objects: Option<Arc<Objects>>,
-        remote: Option<(Arc<dyn Carrier>, Arc<dyn Directory>)>,
+        remote: Option<PeerAccess>,
         timeouts: FetchTimeouts,
         metrics: Metrics,
         tasks: TaskTracker,
     ) -> Arc<Self> {
-        let remote = remote.map(|(bulk, directory)| Remote { bulk, directory, peers: Peers::new(timeouts.pause) });
+        let remote = remote.map(|PeerAccess { bulk, directory, gather }| Remote {
+            bulk,
+            directory,
+            gather,
+            peers: Peers::new(timeouts.pause),
+            pace: Mutex::default(),
+        });
         Arc::new(Self {
             disk,
             disk_pace: Arc::default(),
@@ -243,6 +263,11 @@ impl Fetcher {
             }
         }
         false
+    }
+
+    /// Bytes a second at which flights from peers have lately brought blocks; `None` if there were too few.
+    pub(crate) fn peer_bytes_per_s(&self) -> Option<f64> {
+        Some(self.remote.as_ref()?.pace.lock().bytes_per_s(Instant::now())).filter(|speed| speed.is_finite())
     }
 
     /// All flights, for operators.

@@ -43,6 +43,7 @@ mod fetch;
 #[cfg(test)]
 mod fixtures;
 mod folders;
+mod gather;
 mod handover;
 mod heirs;
 mod hit;
@@ -55,6 +56,7 @@ mod known_contracts;
 mod leases;
 mod limits;
 mod metrics;
+mod network;
 mod node;
 mod object;
 mod owner;
@@ -89,6 +91,7 @@ pub use inventory::{
 pub use keep::{AskPromised, PromisedBlocks};
 pub use known_contracts::{AskContracts, AskRevisions, ContractsRequest, ContractsResponse, RevisionsResponse};
 pub use limits::{AskShortfalls, Shortfall, Shortfalls};
+pub use network::{CheckRails, RailsRequest, RailsResponse};
 pub use node::{BindError, Node};
 pub use object::{AskBucket, BucketRequest, BucketResponse, ObjectConfig, ObjectFault};
 pub use owner::{Cluster, OwnerFault};

@@ -251,7 +251,7 @@ impl Node {
             tracing::warn!(?within, "sessions, fetches or the disk tier did not end in time: aborting them");
         }
         if let Some(fabric) = &self.fabric {
-            fabric.bulk.close().await;
+            fabric.bulk.rails.close().await;
             fabric.control.close().await;
         }
         if let Err(error) = std::fs::remove_file(&self.socket) {

@@ -58,12 +58,21 @@ pub trait BlockSink: Send {
     fn complete(&mut self, index: usize, checksum: Checksum);
     /// The block will not arrive. Discard any chunks of it that were passed before.
     fn refused(&mut self, index: usize, refusal: BlockRefusal);
+
+    /// The memory of a block, for a device that writes into it instead of [`BlockSink::chunk`]. It must stay the block's
+    /// until that is complete or refused, or the sink is dropped. `None`: only chunks are taken.
+    fn memory(&mut self, _index: usize) -> Option<&mut [u8]> {
+        None
+    }
+
+    /// A device has written so many further bytes into that memory.
+    fn written(&mut self, _bytes: u64) {}
 }
 
 /// A fetch in progress. Dropping it cancels the fetch.
 pub type Fetching = Pin<Box<dyn Future<Output = Result<FetchSummary, FetchError>> + Send>>;
 
-/// A transport for blocks. [`crate::Lanes`] is one, over TCP and QUIC; RDMA can be another.
+/// A transport for blocks. [`crate::Lanes`] is one, over TCP and QUIC; [`crate::Rails`] uses several.
 pub trait Carrier: fmt::Debug + Send + Sync + 'static {
     /// Number of concurrent fetches from one peer that it takes to fill a link.
     fn streams(&self) -> usize;

@@ -1,45 +1,52 @@
-//! Sockets for blocks, one per core. Each connection is encrypted on one core, at some 1.5 GB/s, and a fast link has
-//! room for several.
+//! Sockets for blocks at one address, on several threads. Each connection is encrypted on one core, at some 1.5 GB/s, and a
+//! fast link has room for several.
 //!
 //! ```text
 //!            thread 0, its runtime ─ socket ─┐             ┌─ socket ─ thread 0 ─► block source
-//!   fetch ─► the one with least to do        ├── network ──┤   these share one port: the kernel keeps each
-//!            thread 1, its runtime ─ socket ─┘             └─ socket ─ thread 1     connection with one of them
+//!   fetch ─► the one with least to do        ├── network ──┤   these share one port
+//!            thread 1, its runtime ─ socket ─┘             └─ socket ─ thread 1
 //! ```
-//! With one lane, a single socket both fetches and serves.
+//! Over QUIC, lane n calls from a port that leaves the remainder n, by which the peer's kernel picks its lane n. Over TCP,
+//! the peer moves each fetch to its least busy thread. With one lane, a single socket both fetches and serves.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::num::NonZero;
 use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::runtime::{Builder, Handle};
-use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 
 use weft_types::Role;
 
 use crate::blocks::Fetching;
 use crate::dial::NoConnection;
 use crate::profile::Tuning;
-use crate::{BindError, BlockSink, BlockSource, Carrier, Credentials, Fabric, FetchRequest, Metrics, Routes, Target};
+use crate::threads::{Running, Threads};
+use crate::{
+    BindError, BlockSink, BlockSource, CallError, Carrier, Credentials, Fabric, FetchRequest, Metrics, Routes, Target,
+};
 
-/// Threads that transfer blocks, each with sockets of its own.
+/// The sockets of one address, each on its thread.
 #[derive(Debug)]
 pub struct Lanes {
     lanes: Vec<Lane>,
     addr: SocketAddr,
+    setup: Setup,
+}
+
+/// What the lanes of all addresses have in common.
+#[derive(Clone, Debug)]
+struct Setup {
+    threads: Threads,
+    tuning: Tuning,
+    credentials: Credentials,
+    metrics: Metrics,
+    _running: Arc<Running>,
 }
 
 #[derive(Debug)]
 struct Lane {
-    handle: Handle,
+    thread: usize,
     calls: Fabric,
     serves: Fabric,
-    /// Each fetch on this lane holds a clone, so the reference count tells how busy the lane is.
-    busy: Arc<()>,
-    /// Dropping it ends the lane's thread.
-    _end: oneshot::Sender<()>,
 }
 
 impl Lanes {
@@ -54,30 +61,45 @@ impl Lanes {
         credentials: &Credentials,
         metrics: &Metrics,
     ) -> Result<Self, BindError> {
-        let count = count.get();
-        let io = |source| BindError::Io { addr, source };
+        let (threads, running) = Threads::start(count.get()).map_err(|source| BindError::Io { addr, source })?;
         let tuning = tuning.into();
-        let mut serving = tuning;
+        let credentials = credentials.clone();
+        let setup = Setup { threads, tuning, credentials, metrics: metrics.clone(), _running: Arc::new(running) };
+        Self::bind_on(addr, &(0..count.get()).collect::<Vec<_>>(), setup)
+    }
+
+    /// Lanes at the same port of another address, on their share of the same threads: they are for rail `number` of `rails`.
+    pub(crate) fn beside(&self, ip: IpAddr, number: usize, rails: usize) -> Result<Self, BindError> {
+        let all = self.setup.threads.count();
+        let each = all.div_ceil(rails);
+        let threads: Vec<_> = (0..each).map(|lane| (number * each + lane) % all).collect();
+        let setup = Setup { tuning: self.setup.tuning.on_a_rail(), ..self.setup.clone() };
+        Self::bind_on(SocketAddr::new(ip, self.addr.port()), &threads, setup)
+    }
+
+    fn bind_on(mut addr: SocketAddr, threads: &[usize], setup: Setup) -> Result<Self, BindError> {
+        let count = threads.len();
         if count > 1 {
             // `SO_REUSEPORT` would also share the port with a socket of another process, so check first that it is
             // free.
-            drop(std::net::UdpSocket::bind(addr).map_err(io)?);
-            serving = tuning.on_a_shared_port();
+            drop(UdpSocket::bind(addr).map_err(|source| BindError::Io { addr, source })?);
         }
         let mut lanes = Vec::with_capacity(count);
-        let mut at = addr;
-        for number in 0..count {
-            let (handle, end) = thread(number).map_err(io)?;
-            let inside = handle.enter();
-            let bind = |addr, tuning| Fabric::bind(addr, tuning, credentials, metrics.clone());
-            let serves = bind(at, serving)?;
+        for (number, thread) in threads.iter().copied().enumerate() {
+            let _inside = setup.threads.handle(thread).enter();
+            let bind = |addr, tuning| Fabric::bind(addr, tuning, &setup.credentials, setup.metrics.clone());
+            let serves = bind(addr, setup.tuning.on_a_port_of(count))?;
+            addr = serves.local_addr();
             // Answers to outgoing connections are routed by their destination port, which therefore must not be shared.
-            let calls = if count > 1 { bind((addr.ip(), 0).into(), tuning)? } else { serves.clone() };
-            drop(inside);
-            at = serves.local_addr();
-            lanes.push(Lane { handle, calls, serves, busy: Arc::default(), _end: end });
+            let calls = if count > 1 {
+                let at = |port| bind(SocketAddr::new(addr.ip(), port), setup.tuning);
+                at(free_port(addr.ip(), number, count)).or_else(|_| at(0))?
+            } else {
+                serves.clone()
+            };
+            lanes.push(Lane { thread, calls, serves });
         }
-        Ok(Self { lanes, addr: at })
+        Ok(Self { lanes, addr, setup })
     }
 
     /// Address where blocks are served.
@@ -91,9 +113,48 @@ impl Lanes {
     /// # Panics
     /// If the lanes already serve.
     pub fn serve(&self, roles: &'static [Role], source: &Arc<dyn BlockSource>) {
+        self.serve_beside(roles, source, &Routes::new);
+    }
+
+    /// The same, beside other routes.
+    pub(crate) fn serve_beside(
+        &self,
+        roles: &'static [Role],
+        source: &Arc<dyn BlockSource>,
+        others: &dyn Fn() -> Routes,
+    ) {
+        let threads = &self.setup.threads;
         for lane in &self.lanes {
-            let _inside = lane.handle.enter();
-            lane.serves.serve(Routes::new().blocks(roles, Arc::clone(source)));
+            let _inside = threads.handle(lane.thread).enter();
+            let routes = others().blocks(roles, Arc::clone(source));
+            lane.serves.serve(Routes { threads: Some(threads.clone()), ..routes });
+        }
+    }
+
+    /// Begins work for a peer on the lane with the least to do. It gets that lane's fabric. Dropping the result cancels it.
+    ///
+    /// # Errors
+    /// The lanes were dropped before it was done.
+    pub fn run<T, F, W>(
+        &self,
+        peer: SocketAddr,
+        work: W,
+    ) -> impl Future<Output = Result<T, CallError>> + Send + use<T, F, W>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+        W: FnOnce(Fabric) -> F,
+    {
+        let job = self.setup.threads.least_busy(self.lanes.iter().map(|lane| lane.thread));
+        let lane = self.lanes.iter().find(|lane| lane.thread == job.number()).expect("the thread is a lane's");
+        let running = job.run(work(lane.calls.clone()));
+        async move { running.await.ok_or_else(|| NoConnection::from("the lane is closed".to_owned()).to(peer)) }
+    }
+
+    /// Makes the next fetch from this target open a new connection, on each lane.
+    pub(crate) fn redial(&self, to: &Target) {
+        for lane in &self.lanes {
+            lane.calls.redial(to);
         }
     }
 
@@ -112,31 +173,14 @@ impl Carrier for Lanes {
     }
 
     fn fetch(&self, to: Target, request: FetchRequest, sink: Box<dyn BlockSink>, deadline: Duration) -> Fetching {
-        let lane = self.lanes.iter().min_by_key(|lane| Arc::strong_count(&lane.busy)).expect("there is one at least");
-        let busy = Arc::clone(&lane.busy);
-        let addr = to.addr;
-        let fetching = Carrier::fetch(&lane.calls, to, request, sink, deadline);
-        // Dropping the set aborts the fetch.
-        let mut tasks = JoinSet::new();
-        tasks.spawn_on(fetching, &lane.handle);
-        Box::pin(async move {
-            let _busy = busy;
-            match tasks.join_next().await {
-                Some(Ok(outcome)) => outcome,
-                Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                _ => Err(NoConnection::from("the lane is closed".to_owned()).to(addr).into()),
-            }
-        })
+        let fetching = self.run(to.addr, move |fabric| Carrier::fetch(&fabric, to, request, sink, deadline));
+        Box::pin(async move { fetching.await? })
     }
 }
 
-/// Starts a thread with a runtime that runs until the returned sender is dropped.
-fn thread(number: usize) -> std::io::Result<(Handle, oneshot::Sender<()>)> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    let handle = runtime.handle().clone();
-    let (end, ended) = oneshot::channel::<()>();
-    std::thread::Builder::new().name(format!("weft-bulk-{number}")).spawn(move || {
-        runtime.block_on(async { drop(ended.await) });
-    })?;
-    Ok((handle, end))
+/// A port that is free, and leaves this remainder when divided by `count`; 0 if none is found.
+fn free_port(ip: IpAddr, remainder: usize, count: usize) -> u16 {
+    // The kernel picks ports at random.
+    let free = (0..32 * count).filter_map(|_| UdpSocket::bind((ip, 0)).and_then(|socket| socket.local_addr()).ok());
+    free.map(|addr| addr.port()).find(|port| usize::from(*port) % count == remainder).unwrap_or(0)
 }

@@ -9,8 +9,8 @@
 //! ```
 //! A [`Fabric`] is one UDP socket: it calls ([`Fabric::call`], [`Fabric::subscribe`], [`Fabric::fetch`]) and serves
 //! ([`Fabric::serve`] with [`Routes`]). A [`Profile`] says what it is tuned for. Blocks have sockets of their own, one
-//! for each core ([`Lanes`]), and are fetched over TCP if the peer supports it. `weft-transport-proto` defines the
-//! frames.
+//! for each core ([`Lanes`]), and are fetched over TCP if the peer supports it, and over several network cards
+//! ([`Rails`]). `weft-transport-proto` defines the frames.
 //!
 //! # Invariants
 //! - a peer is accepted only if its certificate is issued by the cluster's CA, or by one that this CA restricted to the
@@ -45,6 +45,7 @@ mod metrics;
 mod peer;
 mod pool;
 mod profile;
+mod rails;
 mod refusals;
 mod release;
 mod routes;
@@ -52,6 +53,7 @@ mod server;
 mod socket;
 mod subscription;
 mod tcp;
+mod threads;
 mod tls;
 mod trust;
 mod validity;
@@ -66,6 +68,9 @@ pub use lanes::Lanes;
 pub use metrics::Metrics;
 pub use peer::{NotAWeftCertificate, Peer, Target, serial_of};
 pub use profile::{Compression, Profile, Tuning};
+pub use rails::{
+    Connecting, NotARail, Path, PathCheck, Rail, RailAddresses, RailMetrics, RailSpec, Rails, counterpart,
+};
 pub use release::{AskRelease, Release};
 pub use routes::Routes;
 pub use subscription::{PublishError, Publisher, Subscription};

@@ -29,6 +29,8 @@ metrics! {
         connections: IntGaugeVec("weft_transport_connections"; "profile", "direction"),
         /// Bytes on the wire, without headers of UDP or TCP, by profile and direction.
         bytes: IntCounterVec("weft_transport_bytes_total"; "profile", "direction"),
+        /// Connections over TCP whose blocks the kernel encrypts or decrypts, or has the network card do that.
+        kernel_tls: IntCounter("weft_transport_kernel_tls_connections_total"),
         compressed: Compressed,
         /// Packets that were sent and lost, by profile.
         lost: IntCounterVec("weft_transport_lost_packets_total"; "profile"),
@@ -84,8 +86,8 @@ const REFUSED: [&str; 10] = [
     "too_many",
 ];
 
-/// Which side opened a connection.
-#[derive(Clone, Copy, Debug)]
+/// Which side opened a connection, or where its bytes go.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Direction {
     In,
     Out,
@@ -106,9 +108,14 @@ pub(crate) struct TcpMetrics {
     open: IntGauge,
     received: IntCounter,
     sent: IntCounter,
+    kernel_tls: IntCounter,
 }
 
 impl TcpMetrics {
+    pub(crate) fn by_kernel(&self) {
+        self.kernel_tls.inc();
+    }
+
     pub(crate) fn received(&self, bytes: usize) {
         self.received.inc_by(bytes as u64);
     }
@@ -198,7 +205,7 @@ impl Metrics {
         let open = self.connections.with_label_values(&[BY_TCP, direction.as_str()]);
         open.inc();
         let bytes = |direction| self.bytes.with_label_values(&[BY_TCP, direction]);
-        TcpMetrics { open, received: bytes("in"), sent: bytes("out") }
+        TcpMetrics { open, received: bytes("in"), sent: bytes("out"), kernel_tls: self.kernel_tls.clone() }
     }
 
     fn add(&self, profile: Profile, before: &ConnectionStats, now: &ConnectionStats) {

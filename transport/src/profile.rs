@@ -36,8 +36,12 @@ pub enum Profile {
 pub struct Tuning {
     pub(crate) profile: Profile,
     pub(crate) datagram_bytes: Option<u16>,
-    /// Whether other sockets of this process may share the port.
-    pub(crate) shares_port: bool,
+    /// Sockets of this process that have the port.
+    pub(crate) sharers: usize,
+    /// Whether connections over TCP have to come from the socket's own address, and so over its network card.
+    pub(crate) is_rail: bool,
+    /// Whether the kernel encrypts and decrypts blocks over TCP, if it can.
+    pub(crate) by_kernel: bool,
     /// Whether blocks are fetched over TCP where the peer supports it.
     pub(crate) by_tcp: bool,
     /// Whether bulk QUIC connections use CUBIC instead of BBR.
@@ -79,7 +83,9 @@ impl Profile {
         Tuning {
             profile: self,
             datagram_bytes: Some(bytes),
-            shares_port: false,
+            sharers: 1,
+            is_rail: false,
+            by_kernel: true,
             by_tcp,
             under_cubic: false,
             compression: Compression::Measured,
@@ -133,7 +139,9 @@ impl From<Profile> for Tuning {
         Self {
             profile,
             datagram_bytes: None,
-            shares_port: false,
+            sharers: 1,
+            is_rail: false,
+            by_kernel: true,
             by_tcp,
             under_cubic: false,
             compression: Compression::Measured,
@@ -166,9 +174,20 @@ impl Tuning {
         Self { compression, ..self }
     }
 
-    /// For several sockets that serve at one port. The kernel assigns each connection to one of them.
-    pub(crate) const fn on_a_shared_port(self) -> Self {
-        Self { shares_port: true, ..self }
+    /// Encrypts and decrypts in this process, even if the kernel has TLS.
+    #[must_use]
+    pub const fn without_kernel_tls(self) -> Self {
+        Self { by_kernel: false, ..self }
+    }
+
+    /// For so many sockets that serve at one port. The kernel assigns each connection to one of them.
+    pub(crate) const fn on_a_port_of(self, sharers: usize) -> Self {
+        Self { sharers, ..self }
+    }
+
+    /// For a socket at a further address of the host.
+    pub(crate) const fn on_a_rail(self) -> Self {
+        Self { is_rail: true, ..self }
     }
 
     /// Largest datagram that any connection of the socket sends or accepts.

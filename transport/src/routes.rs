@@ -11,6 +11,7 @@ use weft_types::Role;
 use weft_types::rpc::{Message, Method};
 
 use crate::subscription::Sink;
+use crate::threads::Threads;
 use crate::{AskRelease, BlockSource, Peer, Publisher, Refusal, RefusalCode, Release};
 
 /// Calls served at a time, all peers together, unless [`Routes::calls_max`] says otherwise. Each may hold a request and
@@ -25,6 +26,8 @@ const FETCHES_MAX: usize = 256;
 pub struct Routes {
     pub(crate) methods: HashMap<u16, Route>,
     pub(crate) blocks: Option<BlockRoute>,
+    /// The threads among which fetches over TCP are divided.
+    pub(crate) threads: Option<Threads>,
     pub(crate) limits: Limits,
 }
 
@@ -68,7 +71,7 @@ impl Routes {
     #[must_use]
     pub fn new() -> Self {
         let limits = Limits { calls: CALLS_MAX, subscriptions: SUBSCRIPTIONS_MAX, fetches: FETCHES_MAX };
-        let routes = Self { methods: HashMap::new(), blocks: None, limits };
+        let routes = Self { methods: HashMap::new(), blocks: None, threads: None, limits };
         routes.rpc::<AskRelease, _, _>(&[Role::Admin], |_, ()| std::future::ready(Ok(Release::ours())))
     }
 

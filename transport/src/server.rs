@@ -20,6 +20,7 @@ use self::link::{Link, Shares};
 use crate::fabric::core::Core;
 use crate::metrics::Direction;
 use crate::routes::Routes;
+use crate::threads::Job;
 use crate::trust::{Expected, HandshakeFailure, Verifier};
 use crate::validity::{self, Lifetime, Proof};
 use crate::{Credentials, Identity, Peer, hello, tls};
@@ -88,6 +89,11 @@ impl Server {
         }
         self.core.metrics.refused.with_label_values(&["too_many"]).inc();
         None
+    }
+
+    /// A place on the thread that has the least to do; `None` if blocks are served by one runtime.
+    pub(crate) fn least_busy_thread(&self) -> Option<Job> {
+        self.routes.threads.as_ref().map(|threads| threads.least_busy(0..threads.count()))
     }
 
     async fn connection(self: Arc<Self>, incoming: Incoming) {

@@ -7,13 +7,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use nix::libc;
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::AttachReusePortCbpf;
 use quinn::crypto::HmacKey;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, TokioRuntime, UdpPoller};
 use quinn_proto::HashedConnectionIdGenerator;
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::profile::Tuning;
 use crate::{BindError, Identity};
@@ -62,7 +65,7 @@ fn endpoint(socket: Socket, tuning: Tuning, identity: &Identity) -> io::Result<E
 
 fn udp(addr: SocketAddr, tuning: Tuning) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
-    socket.set_reuse_port(tuning.shares_port)?;
+    socket.set_reuse_port(tuning.sharers > 1)?;
     let buffer_bytes = tuning.profile.socket_buffer_bytes();
     // Exceeding the system's limit requires CAP_NET_ADMIN. Try that first, then accept what the system allows.
     if sockopt::set_socket_recv_buffer_size_force(&socket, buffer_bytes).is_err() {
@@ -72,7 +75,29 @@ fn udp(addr: SocketAddr, tuning: Tuning) -> io::Result<Socket> {
         socket.set_send_buffer_size(buffer_bytes)?;
     }
     socket.bind(&addr.into())?;
+    if tuning.sharers > 1
+        && let Err(error) = steer_by_source_port(&socket, addr, tuning.sharers)
+    {
+        debug!(%addr, "connections are divided among threads by a hash: {error}");
+    }
     Ok(socket)
+}
+
+/// Of the sockets that share a port, has each datagram go to the one whose number is the remainder of its source port
+/// (`SO_ATTACH_REUSEPORT_CBPF` in socket(7)). By the kernel's hash, eight connections would use five of eight.
+fn steer_by_source_port(socket: &Socket, addr: SocketAddr, sharers: usize) -> nix::Result<()> {
+    let ip_header_bytes = if addr.is_ipv4() { 20 } else { 40 };
+    let instruction = |code: u32, k: u32| libc::sock_filter { code: code as u16, jt: 0, jf: 0, k };
+    let mut program = [
+        instruction(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, (libc::SKF_NET_OFF + ip_header_bytes).cast_unsigned()),
+        instruction(libc::BPF_ALU | libc::BPF_MOD | libc::BPF_K, sharers as u32),
+        instruction(libc::BPF_RET | libc::BPF_A, 0),
+    ];
+    setsockopt(
+        socket,
+        AttachReusePortCbpf,
+        &libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() },
+    )
 }
 
 /// How to raise the system's limit, if it has clamped the buffers.

@@ -9,6 +9,11 @@
 //! time; a fetch that is cancelled closes its connection.
 
 mod connection;
+mod error;
+mod handshake;
+mod incoming;
+mod kernel;
+mod records;
 mod serve;
 
 use std::collections::{HashMap, VecDeque};
@@ -19,11 +24,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustls::client::UnbufferedClientConnection;
 use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tracing::debug;
 use weft_transport_proto::ProtocolError;
+use weft_transport_proto::record::PLAINTEXT_BYTES_MAX;
 
-use self::connection::{TcpConnection, TcpError};
+use self::connection::{RECORDS_MAX, TcpConnection};
+use self::error::TcpError;
 use crate::dial::SERVER_NAME;
 use crate::fabric::core::Core;
 use crate::fetch::{self, BlockReceiver};
@@ -111,9 +118,11 @@ struct Idle {
 
 /// A connection whose peer is authenticated.
 struct OpenConnection {
-    connection: TcpConnection<UnbufferedClientConnection>,
+    connection: TcpConnection,
     proof: Proof,
     lifetime: Lifetime,
+    /// About as many records as the peer has sent. Long before its key is worn out, the connection is not used again.
+    records: u64,
 }
 
 impl TcpPool {
@@ -149,7 +158,9 @@ impl TcpPool {
         peer.answered |= !matches!(outcome, Err(CallError::Deadline { .. }));
         let summary = receiver.summary;
         let refused = receiver.refused.take();
-        if outcome.is_ok() {
+        // A block has a header, and a short record at each end.
+        open.records += summary.bytes / PLAINTEXT_BYTES_MAX as u64 + 4 * request.blocks.len() as u64;
+        if outcome.is_ok() && open.records < RECORDS_MAX / 4 {
             self.keep(core, to, open);
         }
         Some(match (outcome, refused) {
@@ -268,7 +279,7 @@ impl std::fmt::Debug for Idle {
 
 /// Sends the request and receives the answer. `answered` is set when its first bytes arrive.
 async fn run(
-    connection: &mut TcpConnection<UnbufferedClientConnection>,
+    connection: &mut TcpConnection,
     to: &Target,
     request: &FetchRequest,
     receiver: &mut BlockReceiver<'_>,
@@ -279,7 +290,7 @@ async fn run(
         error => CallError::Broken { addr: to.addr, reason: error.to_string() },
     };
     while let Some(bytes) = receiver.session.poll_transmit() {
-        fetch::unless_silent(request, to, connection.write(&bytes)).await?.map_err(broken)?;
+        fetch::unless_silent(request, to, connection.write(bytes)).await?.map_err(broken)?;
     }
     fetch::unless_silent(request, to, connection.flush()).await?.map_err(broken)?;
     while !receiver.session.has_ended() {
@@ -296,20 +307,29 @@ async fn dial(core: &Arc<Core>, to: &Target) -> Result<OpenConnection, Handshake
     let identity = core.credentials.identity();
     let verifier = Verifier::new(&identity, &core.credentials, Expected::target(&identity, to));
     let attempt = async {
-        let tcp = TcpStream::connect(to.addr).await?;
+        let tcp = connect(core, to.addr).await?;
         let name = ServerName::try_from(SERVER_NAME).expect("a name of letters");
-        let tls = UnbufferedClientConnection::new(Arc::new(tls::client(&identity, Arc::clone(&verifier))), name)?;
-        let mut connection = TcpConnection::new(tcp, tls, READ_BYTES, core.metrics.tcp_connection(Direction::Out))?;
-        let version = connection.handshake(core.versions).await?;
-        Ok((connection, version))
+        let mut config = tls::client(&identity, Arc::clone(&verifier));
+        config.enable_secret_extraction = true;
+        let tls = UnbufferedClientConnection::new(Arc::new(config), name)?;
+        let metrics = core.metrics.tcp_connection(Direction::Out);
+        let greeted = handshake::greet(tcp, tls, core.versions, READ_BYTES, metrics).await?;
+        core.metrics.agreed(greeted.version);
+        debug!(peer = %to.addr, role = %to.role, version = greeted.version, "connected by TCP");
+        let proof = Proof::from_chain(&greeted.certificates, &identity);
+        let proof = proof.expect("the verifier has parsed the same certificate");
+        let connection = TcpConnection::new(greeted, core.tuning.by_kernel.then_some(Direction::In))?;
+        Ok(OpenConnection { connection, lifetime: Lifetime::of(&proof), proof, records: 0 })
     };
-    let (connection, version) = attempt.await.map_err(|error| failure(error, &verifier))?;
-    core.metrics.agreed(version);
-    debug!(peer = %to.addr, role = %to.role, version, "connected by TCP");
-    let proof = connection.certificates().and_then(|chain| Proof::from_chain(chain, &identity));
-    let proof = proof.expect("the verifier has parsed the same certificate");
-    let lifetime = Lifetime::of(&proof);
-    Ok(OpenConnection { connection, proof, lifetime })
+    attempt.await.map_err(|error| failure(error, &verifier))
+}
+
+async fn connect(core: &Core, to: SocketAddr) -> std::io::Result<TcpStream> {
+    let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if core.tuning.is_rail {
+        socket.bind(SocketAddr::new(core.endpoint.local_addr()?.ip(), 0))?;
+    }
+    socket.connect(to).await
 }
 
 /// Why a connection failed.

@@ -55,7 +55,7 @@ pub use model::{BlockHasher, Chained, GrowingPrefix, ModelKey};
 pub use name::{Name, ParseNameError};
 pub use operator::{Operated, OperatorAction};
 pub use owner::Owner;
-pub use prefetch::{Prefetch, PrefetchRequest};
+pub use prefetch::{AskFetchSpeed, FetchSpeedRequest, FetchSpeedResponse, Prefetch, PrefetchRequest};
 pub use role::{ParseRoleError, Role};
 pub use roster::{EndpointSpec, HolderGrant, NodeSpec, Roster};
 pub use salts::Salts;

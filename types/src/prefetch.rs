@@ -13,6 +13,23 @@ methods! {
     pub Prefetch = 65, "prefetch": PrefetchRequest => () {
         const REQUEST_BYTES_MAX: usize = (PrefetchRequest::BLOCKS_MAX + 16) * size_of::<BlockHash>();
     };
+    /// Asks a node how fast it has lately fetched blocks of a contract from other nodes. For routers. Nodes of commit
+    /// f29358a9 refuse it.
+    pub AskFetchSpeed = 75, "fetch_speed": FetchSpeedRequest => FetchSpeedResponse;
+}
+
+/// The blocks whose speed is wanted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FetchSpeedRequest {
+    /// Their contract.
+    pub contract: ContractId,
+}
+
+/// The speed of whole fetches, over all their streams and peers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FetchSpeedResponse {
+    /// `None` if the node has not fetched enough in the last half minute.
+    pub tokens_per_second: Option<u32>,
 }
 
 /// Blocks of a prompt that an engine will request.
@@ -37,7 +54,7 @@ impl PrefetchRequest {
     pub const PEERS_MAX: usize = 3;
 }
 
-control_message!(PrefetchRequest);
+control_message!(PrefetchRequest, FetchSpeedRequest, FetchSpeedResponse);
 
 #[cfg(test)]
 mod tests {

@@ -11,8 +11,10 @@ mod bare_tls;
 mod calls;
 mod compression;
 mod congestion;
+mod hosts;
 mod mooncake;
 mod network;
+mod plain_tcp;
 mod side;
 
 use std::path::{Path, PathBuf};
@@ -23,6 +25,7 @@ use weft_transport::{Profile, Tuning};
 
 use self::bare_quinn::BareQuinn;
 use self::bare_tls::BareTls;
+use self::hosts::HostsArgs;
 use self::mooncake::Mooncake;
 use self::side::{Fetched, Receiver, Sender};
 use super::measure::Effort;
@@ -38,6 +41,8 @@ pub(crate) struct TransferArgs {
     /// Folder with a virtual environment `mooncake`, to measure only beside Mooncake (`make peers`).
     #[arg(long, value_name = "FOLDER")]
     peers: Option<PathBuf>,
+    #[command(flatten)]
+    hosts: HostsArgs,
 }
 
 /// Blocks of an 8-billion-parameter model at 32 KiB a token, and of one sixteen times as large; and of the simulated
@@ -77,10 +82,16 @@ const CELLS: [Cell; 4] = [
     Cell { name: "32mib", size: LARGE, in_flight: 4 },
 ];
 
-/// Measures beside what is bare, or beside peers.
+/// Measures beside what is bare, beside peers, or between two hosts.
 pub(crate) async fn run(args: TransferArgs) -> anyhow::Result<()> {
-    let TransferArgs { common, peers } = args;
+    let TransferArgs { common, peers, hosts } = args;
     let effort = Effort { quick: common.quick };
+    if let Some(addr) = hosts.listen {
+        return hosts::listen(addr, &hosts).await;
+    }
+    if let Some(addr) = hosts.from {
+        return super::finish("transfer", hosts::fetch(addr, &hosts, effort).await?, &common);
+    }
     let measured = super::on_a_thread(move || match peers {
         Some(peers) => beside_mooncake(effort, &peers.join("mooncake")),
         None => measure(effort),

@@ -76,8 +76,7 @@ impl FetchStats {
 
 impl BlockSink for ArenaSink {
     fn chunk(&mut self, index: usize, offset: u64, bytes: &[u8]) {
-        self.stats.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        self.stats.first.get_or_init(Instant::now);
+        self.written(bytes.len() as u64);
         let Some(slot) = self.slots.get_mut(index) else { return };
         if slot.as_mut().is_some_and(|writer| writer.write_at(offset, bytes).is_err()) {
             // The peer sends more bytes than the block has, so it is not this block.
@@ -103,5 +102,14 @@ impl BlockSink for ArenaSink {
             }
             _ => self.metrics.fetch_failures.gone.inc(),
         }
+    }
+
+    fn memory(&mut self, index: usize) -> Option<&mut [u8]> {
+        Some(self.slots.get_mut(index)?.as_mut()?.bytes_mut())
+    }
+
+    fn written(&mut self, bytes: u64) {
+        self.stats.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.stats.first.get_or_init(Instant::now);
     }
 }

@@ -1,6 +1,7 @@
 //! One flight from peers, which runs several streams. Each stream fetches one share after another, and asks the
-//! directory before each who has it by now; only for the first share may the peers come from a router's hint. If a peer
-//! fails or falls silent, the stream continues with the next.
+//! directory who has it by now: before each share in a crowd, and else before the second, third, fifth, ninth and so on.
+//! Only for the first share may the peers come from a router's hint. If a peer fails or falls silent, the stream continues
+//! with the next.
 //!
 //! The directory names only peers that have the first block asked for. A prefix that is spread over several nodes is
 //! therefore fetched in parts: each as far as some peer has it, and then the next from whoever has that.
@@ -20,6 +21,7 @@ use weft_transport::{FetchRequest, Target};
 use weft_types::{BlockHash, IndexKey, NodeId, Owner, Role, Tier};
 
 use super::flights::Flight;
+use super::pace::Measurement;
 use super::shares::Shares;
 use super::sink::ArenaSink;
 use super::{Fetcher, Remote, absent, arbiter, leads};
@@ -66,6 +68,8 @@ struct Plan<'a> {
     shares: Mutex<Shares>,
     /// Whether other nodes are fetching the same blocks.
     crowded: AtomicBool,
+    /// Blocks that have landed.
+    landed: AtomicUsize,
 }
 
 impl Fetcher {
@@ -80,6 +84,7 @@ impl Fetcher {
         computing: Option<Duration>,
         Clues { hinted, mut trail }: Clues,
     ) {
+        let _lull = remote.gather.lull();
         let mut holders = if hinted.is_empty() {
             self.find_holders(remote, &trail, span, landing.deadline).await
         } else {
@@ -125,29 +130,42 @@ impl Fetcher {
         }
         let streams = sources.len();
         let shares = Mutex::new(Shares::new(wanted, streams, self.share_bytes, landing.block_bytes()));
-        let plan = Plan { remote, landing, span, holders, held, shares, crowded: AtomicBool::new(false) };
+        let plan = Plan { remote, landing, span, holders, held, shares, crowded: false.into(), landed: 0.into() };
+        let began = Instant::now();
         join_all((0..streams).map(|_| self.bring_shares(&plan))).await;
+        let bytes = plan.landed.into_inner() as u64 * landing.block_bytes();
+        // Less is mostly a round trip, and uses one stream.
+        if bytes >= self.share_bytes[0] {
+            let whole = Measurement { start: Duration::ZERO, took: began.elapsed(), bytes };
+            remote.pace.lock().observe(whole, Instant::now());
+        }
         computed.is_empty()
     }
 
     /// One stream: fetches shares until nothing is left, or no peer has the next block.
     async fn bring_shares(&self, plan: &Plan<'_>) {
-        let mut known = Some(plan.holders.clone());
+        let mut holders = plan.holders.clone();
+        let mut brought = 0_usize;
         while Instant::now() < plan.landing.deadline && !plan.shares.lock().are_taken() {
             // This lookup also shows whether other nodes want the same blocks, so it precedes the choice of a share.
-            if known.is_none() && !plan.crowded.load(Ordering::Relaxed) {
-                known = Some(self.holders_by_now(plan, 0).await);
+            if brought.is_power_of_two() && !plan.crowded.load(Ordering::Relaxed) {
+                holders = self.holders_by_now(plan, 0).await;
             }
             let dice = plan.crowded.load(Ordering::Relaxed).then(rand::random::<f64>);
             let share = plan.shares.lock().take(dice);
             let Some(&first) = share.first() else { return };
-            let holders = match known.take() {
-                Some(holders) if dice.is_none() => holders,
-                _ => self.holders_by_now(plan, first).await,
-            };
+            if dice.is_some() {
+                holders = self.holders_by_now(plan, first).await;
+            }
+            let is_whole = self.bring(plan, share, holders.clone()).await;
+            brought += 1;
+            if dice.is_some() {
+                // The others can fetch this share from here once it is listed.
+                plan.remote.gather.hurry();
+            }
             // Blocks after a gap are of no use yet. But a random share leaves blocks before it, which may still be
             // available.
-            if !self.bring(plan, share, holders).await && dice.is_none() {
+            if !is_whole && dice.is_none() {
                 return;
             }
         }
@@ -192,6 +210,7 @@ impl Fetcher {
             let blocks: Vec<_> = share[..within].iter().map(|at| plan.span[*at]).collect();
             let reserved = landing.arena.reserve(landing.owner, &blocks);
             let landed = self.stream(remote, landing, &holder, &blocks, reserved, replaceable).await;
+            plan.landed.fetch_add(landed.len(), Ordering::Relaxed);
             // A block that landed and is gone again was cleared in the meantime, and must not be fetched again.
             let missing = absent(landing.arena, &blocks, |at| !landed.contains(&blocks[at]));
             share = missing.into_iter().chain(within..share.len()).map(|at| share[at]).collect();

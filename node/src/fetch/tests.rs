@@ -131,7 +131,7 @@ impl Side {
 
     fn fetcher_by(&self, directory: Arc<dyn Directory>) -> Arc<Fetcher> {
         let timeouts = FetchTimeouts { fetch: LONG, lookup: LONG, pause: LONG };
-        let remote = Some((Arc::new(self.bulk.clone()) as Arc<dyn Carrier>, directory));
+        let remote = Some(PeerAccess { bulk: Arc::new(self.bulk.clone()), directory, gather: Arc::default() });
         let mut fetcher = Fetcher::new(None, None, remote, timeouts, self.metrics.clone(), TaskTracker::new());
         // Peers run on the test's own thread, which may be slow.
         Arc::get_mut(&mut fetcher).unwrap().silence_max = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use weft_transport::{Refusal, RefusalCode};
-use weft_types::PrefetchRequest;
+use weft_types::{FetchSpeedRequest, FetchSpeedResponse, PrefetchRequest};
 
 use super::take::fetch_prefix;
 use crate::arenas::Arenas;
@@ -44,6 +44,16 @@ impl Prefetcher {
         brought: IntCounter,
     ) -> Self {
         Self { arenas, fetcher, seats: Arc::new(Semaphore::new(PREFETCHES_MAX)), draining, tasks, brought }
+    }
+
+    /// The speed that a prefetch can expect from peers.
+    pub(crate) fn speed(&self, FetchSpeedRequest { contract }: FetchSpeedRequest) -> FetchSpeedResponse {
+        let arena = self.arenas.all().into_iter().find(|arena| arena.contract().id() == contract);
+        let tokens_per_second = arena.zip(self.fetcher.peer_bytes_per_s()).map(|(arena, bytes_per_s)| {
+            let blocks_per_s = bytes_per_s / arena.region().geometry().block_bytes as f64;
+            (blocks_per_s * f64::from(arena.contract().model_key.block_tokens.get())) as u32
+        });
+        FetchSpeedResponse { tokens_per_second }
     }
 
     /// Starts a prefetch, without waiting for it. If there is no room for it, the blocks are fetched when the engine

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use weft_metadata_client::{Follower, FollowerMetrics, MetadataClient};
-use weft_transport::{Carrier, Fabric, Lanes, Routes};
+use weft_transport::{Fabric, Routes};
 use weft_types::{Incarnation, NodeId};
 
 use super::Basis;
@@ -16,10 +16,11 @@ use crate::attached_engines::AttachedEngines;
 use crate::conversations::Conversations;
 use crate::directory::{Directory, MetadataDirectory};
 use crate::drain::Drainer;
-use crate::fetch::Fetcher;
+use crate::fetch::{Fetcher, PeerAccess};
 use crate::handover::{Giver, Prefetcher, Taker};
 use crate::heirs::{HeirPeers, Heirs};
 use crate::known_contracts::KnownContracts;
+use crate::network::Network;
 use crate::report::{Reporter, ReporterHandle, Terms};
 use crate::tiers::Tiers;
 use crate::{at_rest, leases, tenants};
@@ -38,7 +39,7 @@ pub(super) struct Clustered {
     directory: Arc<dyn Directory>,
     metadata: MetadataClient,
     control: Fabric,
-    bulk: Arc<Lanes>,
+    bulk: Network,
 }
 
 impl Clustered {
@@ -68,7 +69,8 @@ impl Clustered {
             Terms { deadline: TAKEN_WITHIN, anti_entropy: config.anti_entropy },
             tasks,
         );
-        let giver = Giver::new(fabric.control.clone(), fabric.bulk.local_addr(), metrics.handovers.clone());
+        let giver =
+            Giver::new(fabric.control.clone(), fabric.bulk.rails.main().local_addr(), metrics.handovers.clone());
         let drainer = Drainer::new(name.clone(), tiers.clone(), metadata.clone(), TAKEN_WITHIN, giver, config.drain);
         Self {
             reporter,
@@ -78,13 +80,14 @@ impl Clustered {
             directory: Arc::new(MetadataDirectory::new(metadata.clone(), fabric.control.clone(), name.clone())),
             metadata,
             control: fabric.control.clone(),
-            bulk: Arc::clone(&fabric.bulk),
+            bulk: fabric.bulk.clone(),
         }
     }
 
-    /// The transport for blocks of peers, and the directory of what they hold.
-    pub(super) fn remote(&self) -> (Arc<dyn Carrier>, Arc<dyn Directory>) {
-        (Arc::<Lanes>::clone(&self.bulk), Arc::clone(&self.directory))
+    /// What it takes to fetch from peers.
+    pub(super) fn remote(&self) -> PeerAccess {
+        let bulk = Arc::new(self.bulk.rails.clone());
+        PeerAccess { bulk, directory: Arc::clone(&self.directory), gather: Arc::clone(&self.reporter.gather) }
     }
 
     /// The nodes with which the node `me` agrees on heirs.
@@ -121,7 +124,7 @@ impl Clustered {
             prefetcher,
             drainer: Arc::clone(&self.drainer),
         };
-        answering.serve(&self.control, self.conversations.routes(Routes::new()));
+        answering.serve(&self.control, self.bulk.routes(self.conversations.routes(Routes::new())));
     }
 
     /// Hands over the blocks that only this node has, and leaves the roster.

@@ -9,6 +9,7 @@ use weft_types::{Incarnation, NodeSpec, Role, Tier};
 
 use super::{Basis, BindError};
 use crate::config::Config;
+use crate::network::Network;
 use crate::owner::{HostPlace, Owner};
 use crate::serve::ServedBlocks;
 use crate::tiers::Tiers;
@@ -17,7 +18,7 @@ use crate::tiers::Tiers;
 #[derive(Debug)]
 pub(super) struct Fabrics {
     pub(super) control: Fabric,
-    pub(super) bulk: Arc<Lanes>,
+    pub(super) bulk: Network,
     pub(super) credentials: Credentials,
 }
 
@@ -49,7 +50,8 @@ pub(super) fn bind(basis: &Basis<'_>, tiers: &Tiers) -> Result<Option<Fabrics>, 
     let transport = weft_transport::Metrics::register(&basis.telemetry.registry);
     let control = Fabric::bind(config.fabric, Profile::Control, &credentials, transport.clone())?;
     let tuning = if config.bulk_tcp { Profile::Bulk.into() } else { Tuning::from(Profile::Bulk).without_tcp() };
-    let bulk = Arc::new(Lanes::bind(config.bulk, config.bulk_threads, tuning, &credentials, &transport)?);
+    let tuning = if config.bulk_kernel_tls { tuning } else { tuning.without_kernel_tls() };
+    let lanes = Arc::new(Lanes::bind(config.bulk, config.bulk_threads, tuning, &credentials, &transport)?);
     let renewed = credentials.clone();
     let places = HostPlace::all(config);
     let metadata = config.metadata.clone();
@@ -60,7 +62,8 @@ pub(super) fn bind(basis: &Basis<'_>, tiers: &Tiers) -> Result<Option<Fabrics>, 
     basis.tasks.spawn(renewing);
     let source: Arc<dyn BlockSource> =
         Arc::new(ServedBlocks::new(Arc::clone(&tiers.arenas), tiers.disk.clone(), basis.metrics.clone()));
-    bulk.serve(&[Role::Node], &source);
+    let bulk = Network::open(config, lanes, &source, &basis.telemetry.registry)?;
+    basis.tasks.spawn(bulk.clone().register(Arc::clone(&tiers.arenas)));
     Ok(Some(Fabrics { control, bulk, credentials }))
 }
 
@@ -72,7 +75,7 @@ pub(super) fn node_spec(config: &Config, incarnation: Incarnation, fabric: &Fabr
         id: config.name.clone(),
         incarnation,
         fabric: fabric.control.local_addr(),
-        bulk: fabric.bulk.local_addr(),
+        bulk: fabric.bulk.rails.main().local_addr(),
         capacity: tiers.chain(disk).collect(),
         labels: config.labels.clone(),
     }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use weft_metadata_client::Follower;
 use weft_transport::{Fabric, Refusal, RefusalCode, Routes};
-use weft_types::{AskStored, Keep, KeepRequest, Prefetch, Role};
+use weft_types::{AskFetchSpeed, AskStored, Keep, KeepRequest, Prefetch, Role};
 
 use crate::attached_engines::AttachedEngines;
 use crate::clear;
@@ -78,6 +78,9 @@ impl Answering {
             let taker = Arc::clone(&taker);
             async move { taker.take(peer, request).await }
         };
+        let prefetcher = Arc::new(prefetcher);
+        let measuring = Arc::clone(&prefetcher);
+        let speed = move |_, request| std::future::ready(Ok(measuring.speed(request)));
         let prefetch = move |_, request| std::future::ready(prefetcher.prefetch(request));
         let drain = move |peer, request, publisher| {
             let drainer = Arc::clone(&drainer);
@@ -99,6 +102,7 @@ impl Answering {
                 .rpc::<Offer, _, _>(&[Role::Node, Role::Admin], offer)
                 .rpc::<Holds, _, _>(&[Role::Node, Role::Admin], holds)
                 .rpc::<Prefetch, _, _>(&[Role::Router], prefetch)
+                .rpc::<AskFetchSpeed, _, _>(&[Role::Router], speed)
                 .rpc::<Keep, _, _>(&[Role::Router], keep)
                 .rpc::<AskStored, _, _>(&[Role::Router], stored)
                 .rpc::<keep::AskPromised, _, _>(&[Role::Admin], promised)

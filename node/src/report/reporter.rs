@@ -23,13 +23,10 @@ use super::keep_alive::keep_alive;
 use super::pace::Pace;
 use super::return_period::ReturnPeriod;
 use crate::arenas::Arenas;
+use crate::gather::Gather;
 use crate::metrics::Metrics;
 use crate::tasks::Tasks;
 use crate::tiers::Tiers;
-
-/// Time for which changes are collected before they are sent: short compared with any request, but long enough for
-/// several to share a log entry.
-const GATHER: Duration = Duration::from_millis(5);
 
 /// Weight of the reports in one call: half of the 1 MiB that metadata accepts, so that the reports of two nodes fit
 /// into one log entry.
@@ -84,6 +81,7 @@ enum Command {
 pub(crate) struct ReporterHandle {
     commands: mpsc::Sender<Command>,
     changed: Arc<Notify>,
+    pub(crate) gather: Arc<Gather>,
 }
 
 /// Timing of the reporter.
@@ -155,8 +153,9 @@ impl ReporterHandle {
         drop(self.commands.send(Command::Detach { endpoint, session, returns }).await);
     }
 
-    /// Tells the reporter that there are changes to report.
+    /// Tells the reporter that there are changes to report, which routers wait for.
     pub(crate) fn changed(&self) {
+        self.gather.hurry();
         self.changed.notify_one();
     }
 
@@ -216,14 +215,22 @@ impl Reporter {
             failing: false,
         };
         reporter.update_divergence_metrics();
-        tasks.tracker.spawn(reporter.run(received, Arc::clone(&changed), unknown, tasks.stop.clone()));
-        ReporterHandle { commands, changed }
+        let gather = Arc::<Gather>::default();
+        tasks.tracker.spawn(reporter.run(
+            received,
+            Arc::clone(&changed),
+            Arc::clone(&gather),
+            unknown,
+            tasks.stop.clone(),
+        ));
+        ReporterHandle { commands, changed, gather }
     }
 
     async fn run(
         mut self,
         mut commands: mpsc::Receiver<Command>,
         changed: Arc<Notify>,
+        gather: Arc<Gather>,
         unknown: Arc<Notify>,
         stop: CancellationToken,
     ) {
@@ -255,7 +262,7 @@ impl Reporter {
                 Event::Unknown => self.forget_grants(),
                 Event::Changed => {
                     behind.get_or_insert_with(Instant::now);
-                    tokio::time::sleep(GATHER).await;
+                    gather.wait().await;
                 }
                 Event::Retry => {}
                 Event::Turn => self.turn(),

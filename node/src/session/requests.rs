@@ -208,6 +208,9 @@ impl Engine {
         if let Some(since) = done.since.filter(|_| done.blocks > 0) {
             shared.metrics.operations.host_store.observe(Instant::from_std(since).elapsed().as_secs_f64());
         }
+        if let Some(reporter) = &shared.reporter {
+            reporter.gather.hurry();
+        }
         shared.metrics.stored_blocks.inc_by(complete as u64);
         shared.metrics.stored_bytes.inc_by(complete as u64 * self.arena.region().geometry().block_bytes);
         let answer = ToEngine::Committed(Committed { blocks: u32::try_from(done.blocks).unwrap_or(u32::MAX) });

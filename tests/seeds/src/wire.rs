@@ -65,7 +65,12 @@ fn frames() -> Vec<Seed> {
         ("refuse", Frame::Refuse { code: RefusalCode::Forbidden, len: 18 }),
         ("done", Frame::Done),
     ];
-    frames.map(|(name, frame)| Seed { target: "frame", name, bytes: frame.encode().to_vec() }).into()
+    let frames = frames.map(|(name, frame)| Seed { target: "frame", name, bytes: frame.encode().to_vec() });
+    let record = |len: u8| [vec![23, 3, 3, 0, len], vec![len; len.into()]].concat();
+    frames
+        .into_iter()
+        .chain([Seed { target: "record", name: "two", bytes: [record(17), record(40)].concat() }])
+        .collect()
 }
 
 /// Envoy's gRPC messages about a request that the engine answers with an error.

@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 /// Longest file. A longer one covers more than one idea.
 const LINES_MAX: usize = 1000;
 
-/// Folders and files that may allow `unsafe_code`: the allocator, shared memory, vector instructions, the GPU's driver (and its
+/// Folders and files that may allow `unsafe_code`: the allocator, shared memory, vector instructions, RDMA, the GPU's driver (and its
 /// stand-in), and the buffers and events that Python lends us.
 const UNSAFE: &[&str] = &[
     "weft/allocator",
     "node/attach",
     "node/compress/src/lanes.rs",
     "node/gpu",
+    "transport/rdma",
     "tests/gpu-driver",
     "connectors/native/src/buffer.rs",
     "connectors/native/src/gpu.rs",

@@ -24,6 +24,7 @@
 //! - deadlines: the caller resets its stream, and the server's handler is dropped.
 
 pub mod codes;
+pub mod record;
 
 mod error;
 mod fetch;

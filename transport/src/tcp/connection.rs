@@ -1,156 +1,70 @@
-//! TLS over one TCP connection, with rustls' unbuffered API: records are decrypted in place, and encrypted directly
-//! into the buffer that is written to the socket.
+//! One end of a TLS connection over TCP, after its handshake.
+//!
+//! Each end copies a block once: the sender from its arena into the records that it encrypts, the receiver from the records
+//! that it has decrypted into its arena. Where the kernel has TLS, it does the direction in which blocks go.
 
-use std::{io, iter};
+use std::io::{self, IoSlice};
+use std::iter;
 
 use bytes::Bytes;
-use rustls::client::{ClientConnectionData, UnbufferedClientConnection};
-use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
-use rustls::unbuffered::{
-    ConnectionState, EncodeError, EncodeTlsData, EncryptError, InsufficientSizeError, UnbufferedStatus,
-};
-use rustls_pki_types::CertificateDer;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use rustls::ExtractedSecrets;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use weft_transport_proto::{Frame, NoCommonVersion, ProtocolError, VersionRange};
+use weft_transport_proto::record::PLAINTEXT_BYTES_MAX;
+use weft_transport_proto::{Frame, ProtocolError};
 
-use crate::metrics::TcpMetrics;
+use super::error::TcpError;
+use super::handshake::{Greeted, Wire};
+use super::kernel;
+use super::records::{Opener, Sealer};
+use crate::metrics::Direction;
 use crate::server::BlockWriter;
 
 /// Bytes that are encrypted before they are written. They fit the processor's cache together with their plaintext.
 const WRITE_BYTES: usize = 128 << 10;
 /// AMD's Zen 3 and 4 copy at a twentieth of their speed if the destination's offset in its page is up to 63 bytes
 /// larger than the source's (<https://sourceware.org/bugzilla/show_bug.cgi?id=30994>). Blocks begin at a page boundary,
-/// and so do buffers, into which rustls copies behind a header of five bytes. To avoid this, the first record has only
-/// half a page, which shifts all later ones at both ends, and records are written from a quarter of a page on.
-const PAGE_BYTES: usize = 4 << 10;
-/// Minimum free space to read into: a whole record (RFC 8446, section 5.2) and its header.
-const RECORD_BYTES_MAX: usize = (16 << 10) + 256 + 5;
+/// and so may the buffer of a record, into which rustls copies behind a header of five bytes. To avoid this, the first
+/// record has only half a page, which shifts all later ones.
+const FIRST_RECORD_BYTES: usize = 2 << 10;
+/// Records that one key of AES-GCM may encrypt (RFC 8446, section 5.5).
+pub(super) const RECORDS_MAX: u64 = 1 << 24;
 
-/// Why a connection failed.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum TcpError {
-    #[error(transparent)]
-    Network(#[from] io::Error),
-    #[error("it was closed")]
-    Closed,
-    #[error(transparent)]
-    Tls(#[from] rustls::Error),
-    #[error(transparent)]
-    Protocol(#[from] ProtocolError),
-    #[error(transparent)]
-    Version(#[from] NoCommonVersion),
-}
-
-/// Client or server side of a TLS connection.
-pub(super) trait Side: Send + 'static {
-    type Data;
-
-    fn process<'c, 'i>(&'c mut self, incoming: &'i mut [u8]) -> UnbufferedStatus<'c, 'i, Self::Data>;
-
-    fn certificates(&self) -> Option<&[CertificateDer<'static>]>;
-}
-
-impl Side for UnbufferedClientConnection {
-    type Data = ClientConnectionData;
-
-    fn process<'c, 'i>(&'c mut self, incoming: &'i mut [u8]) -> UnbufferedStatus<'c, 'i, Self::Data> {
-        self.process_tls_records(incoming)
-    }
-
-    fn certificates(&self) -> Option<&[CertificateDer<'static>]> {
-        self.peer_certificates()
-    }
-}
-
-impl Side for UnbufferedServerConnection {
-    type Data = ServerConnectionData;
-
-    fn process<'c, 'i>(&'c mut self, incoming: &'i mut [u8]) -> UnbufferedStatus<'c, 'i, Self::Data> {
-        self.process_tls_records(incoming)
-    }
-
-    fn certificates(&self) -> Option<&[CertificateDer<'static>]> {
-        self.peer_certificates()
-    }
-}
-
-/// One end of a TLS connection over TCP.
-pub(super) struct TcpConnection<S> {
-    tcp: TcpStream,
-    tls: S,
-    incoming: Incoming,
-    outgoing: Outgoing,
-    /// Plaintext that was decrypted but not consumed yet.
-    plain: Vec<u8>,
-    metrics: TcpMetrics,
-}
-
-/// Received records that are not decrypted yet: the bytes between `start` and `end`.
-struct Incoming {
-    bytes: Vec<u8>,
-    start: usize,
-    end: usize,
-}
-
-/// Records to be written: the bytes between `start` and `end`.
-#[derive(Default)]
-struct Outgoing {
-    bytes: Vec<u8>,
-    start: usize,
-    end: usize,
-}
-
-/// What TLS needs next.
-enum Next {
-    /// More bytes from the peer.
-    Read,
-    /// Nothing: the handshake is done, and data may go both ways.
-    Open,
-    /// Nothing: the peer closed the connection.
-    Closed,
+/// One end of a connection.
+pub(super) struct TcpConnection {
+    wire: Wire,
+    /// `None`, here and below: the kernel does it.
+    sealer: Option<Sealer>,
+    opener: Option<Opener>,
+    /// What is written next, and its length.
+    outgoing: Vec<Bytes>,
+    outgoing_bytes: usize,
+    /// At least as many as the records that were sent.
+    records: u64,
 }
 
 /// Called with each piece of plaintext.
 type Take<'a> = &'a mut (dyn FnMut(&[u8]) -> Result<(), ProtocolError> + Send);
 
-impl<S: Side> TcpConnection<S> {
-    /// `read_bytes` is the maximum number of bytes read at once.
-    pub(super) fn new(tcp: TcpStream, tls: S, read_bytes: usize, metrics: TcpMetrics) -> io::Result<Self> {
-        // Data is written in large pieces already, so there is nothing to coalesce.
-        tcp.set_nodelay(true)?;
-        let incoming = Incoming { bytes: vec![0; read_bytes.max(2 * RECORD_BYTES_MAX)], start: 0, end: 0 };
-        Ok(Self { tcp, tls, incoming, outgoing: Outgoing::default(), plain: Vec::new(), metrics })
+impl TcpConnection {
+    /// `by_kernel`: the direction that the kernel should take over, if it can.
+    pub(super) fn new(greeted: Greeted, by_kernel: Option<Direction>) -> Result<Self, TcpError> {
+        let Greeted { wire, suite, secrets: ExtractedSecrets { tx, rx }, .. } = greeted;
+        let encrypts = by_kernel == Some(Direction::Out) && kernel::encrypts(&wire.tcp, &tx);
+        let decrypts = by_kernel == Some(Direction::In) && wire.incoming.is_empty() && kernel::decrypts(&wire.tcp, &rx);
+        if encrypts || decrypts {
+            wire.metrics.by_kernel();
+        }
+        let records = tx.0;
+        let sealer = (!encrypts).then(|| Sealer::new(suite, tx)).transpose()?;
+        let opener = (!decrypts).then(|| Opener::new(suite, rx)).transpose()?;
+        Ok(Self { wire, sealer, opener, outgoing: Vec::new(), outgoing_bytes: 0, records })
     }
 
-    /// Runs the TLS handshake, then the version handshake; returns the agreed version.
-    pub(super) async fn handshake(&mut self, ours: VersionRange) -> Result<u16, TcpError> {
-        loop {
-            let mut plain = std::mem::take(&mut self.plain);
-            let next = self.decrypt(&mut |bytes| {
-                plain.extend_from_slice(bytes);
-                Ok(())
-            });
-            self.plain = plain;
-            // Also on failure, so that the peer gets the alert.
-            self.flush().await?;
-            match next? {
-                Next::Open => break,
-                Next::Read => self.fill().await?,
-                Next::Closed => return Err(TcpError::Closed),
-            }
-        }
-        self.write(&Frame::Hello(ours).encode()).await?;
-        self.flush().await?;
-        match self.frame().await? {
-            Frame::Hello(theirs) => Ok(ours.agree(theirs)?),
-            other => Err(ProtocolError::UnexpectedFrame { expected: "Hello", got: other.kind() }.into()),
-        }
-    }
-
-    /// The peer's certificate chain, its own certificate first.
-    pub(super) fn certificates(&self) -> Option<&[CertificateDer<'static>]> {
-        self.tls.certificates()
+    /// The same connection, whose readiness the current runtime watches from now on.
+    pub(super) fn moved_here(mut self) -> io::Result<Self> {
+        self.wire.tcp = TcpStream::from_std(self.wire.tcp.into_std()?)?;
+        Ok(self)
     }
 
     /// Reads the header of the next frame.
@@ -161,7 +75,7 @@ impl<S: Side> TcpConnection<S> {
 
     /// Reads exactly `len` bytes.
     pub(super) async fn exactly(&mut self, len: usize) -> Result<Vec<u8>, TcpError> {
-        let mut read = std::mem::take(&mut self.plain);
+        let mut read = std::mem::take(&mut self.wire.plain);
         while read.len() < len {
             let take = &mut |bytes: &[u8]| {
                 read.extend_from_slice(bytes);
@@ -169,147 +83,84 @@ impl<S: Side> TcpConnection<S> {
             };
             self.receive(take).await?;
         }
-        self.plain = read.split_off(len);
+        self.wire.plain = read.split_off(len);
         Ok(read)
     }
 
     /// Waits for data, and passes the plaintext to `take`.
     pub(super) async fn receive(&mut self, take: Take<'_>) -> Result<(), TcpError> {
-        if !self.plain.is_empty() {
-            return Ok(take(&std::mem::take(&mut self.plain))?);
+        let Wire { tcp, incoming, plain, metrics } = &mut self.wire;
+        if !plain.is_empty() {
+            return Ok(take(&std::mem::take(plain))?);
         }
-        self.fill().await?;
-        let next = self.decrypt(take);
-        // TLS replies to a key update.
-        self.flush().await?;
-        match next? {
-            Next::Open => Ok(()),
-            Next::Read | Next::Closed => Err(TcpError::Closed),
+        let Some(opener) = &mut self.opener else {
+            let read = incoming.fill_decrypted(tcp).await?;
+            metrics.received(read);
+            take(incoming.whole())?;
+            incoming.consume(read);
+            return Ok(());
+        };
+        metrics.received(incoming.fill(tcp).await?);
+        while let Some((length, plain)) = opener.open(incoming.whole())? {
+            take(plain)?;
+            incoming.consume(length);
         }
+        Ok(())
     }
 
     /// Whether an idle connection is still usable: the peer has neither sent anything nor closed it.
     pub(super) fn is_quiet(&self) -> bool {
+        let Wire { tcp, incoming, plain, .. } = &self.wire;
         let quiet = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
-        self.plain.is_empty() && self.incoming.is_empty() && self.tcp.try_read(&mut [0]).is_err_and(quiet)
+        plain.is_empty() && incoming.is_empty() && tcp.try_read(&mut [0]).is_err_and(quiet)
     }
 
     /// Encrypts `bytes`, and writes them in pieces of at least [`WRITE_BYTES`]. [`Self::flush`] writes the rest.
-    pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), TcpError> {
-        let (first, rest) = bytes.split_at(bytes.len().min(PAGE_BYTES / 2));
-        for piece in iter::once(first).chain(rest.chunks(WRITE_BYTES)) {
-            self.encrypt(piece)?;
-            if self.outgoing.len() >= WRITE_BYTES {
-                self.flush().await?;
-            }
+    pub(super) async fn write(&mut self, bytes: Bytes) -> Result<(), TcpError> {
+        self.records += (bytes.len() / PLAINTEXT_BYTES_MAX + 2) as u64;
+        if self.records > RECORDS_MAX {
+            return Err(TcpError::Closed);
+        }
+        if self.sealer.is_none() {
+            return self.queue(bytes).await;
+        }
+        let (first, rest) = bytes.split_at(bytes.len().min(FIRST_RECORD_BYTES));
+        for plain in iter::once(first).chain(rest.chunks(PLAINTEXT_BYTES_MAX)) {
+            let record = self.sealer.as_mut().expect("checked above").seal(plain)?;
+            self.queue(record.into()).await?;
         }
         Ok(())
     }
 
-    /// Writes all encrypted records.
+    /// Writes all that is queued.
     pub(super) async fn flush(&mut self) -> Result<(), TcpError> {
-        let records = self.outgoing.take();
-        if !records.is_empty() {
-            self.tcp.write_all(records).await?;
-            self.metrics.sent(records.len());
+        let mut slices: Vec<_> = self.outgoing.iter().map(|bytes| IoSlice::new(bytes)).collect();
+        let mut left = &mut slices[..];
+        IoSlice::advance_slices(&mut left, 0);
+        while !left.is_empty() {
+            let written = self.wire.tcp.write_vectored(left).await?;
+            IoSlice::advance_slices(&mut left, written);
+            // The kernel ends a record with each call.
+            self.records += u64::from(self.sealer.is_none());
         }
+        self.outgoing.clear();
+        self.wire.metrics.sent(std::mem::take(&mut self.outgoing_bytes));
         Ok(())
     }
 
-    async fn fill(&mut self) -> Result<(), TcpError> {
-        let read = self.tcp.read(self.incoming.room()).await?;
-        self.incoming.end += read;
-        self.metrics.received(read);
-        if read > 0 { Ok(()) } else { Err(TcpError::Closed) }
-    }
-
-    /// Decrypts received records into `take`, and puts replies of TLS itself into `outgoing`.
-    fn decrypt(&mut self, take: Take<'_>) -> Result<Next, TcpError> {
-        loop {
-            let UnbufferedStatus { mut discard, state, .. } = self.tls.process(self.incoming.whole());
-            let next = match state {
-                Ok(ConnectionState::ReadTraffic(mut traffic)) => {
-                    while let Some(record) = traffic.next_record() {
-                        let record = record?;
-                        discard += record.discard;
-                        take(record.payload)?;
-                    }
-                    None
-                }
-                Ok(ConnectionState::EncodeTlsData(data)) => {
-                    self.outgoing.encode(data);
-                    None
-                }
-                Ok(ConnectionState::TransmitTlsData(data)) => {
-                    data.done();
-                    None
-                }
-                Ok(ConnectionState::WriteTraffic(_)) => Some(Next::Open),
-                Ok(ConnectionState::BlockedHandshake) => Some(Next::Read),
-                // The peer has closed the connection. Early data is never offered.
-                Ok(_) => Some(Next::Closed),
-                Err(error) => {
-                    self.incoming.start += discard;
-                    self.alert();
-                    return Err(error.into());
-                }
-            };
-            self.incoming.start += discard;
-            if let Some(next) = next {
-                return Ok(next);
-            }
-        }
-    }
-
-    /// Encodes the alert that rustls has for the peer after an error. It takes a single step: another one would process
-    /// the faulty record again.
-    fn alert(&mut self) {
-        _ = self.encrypt_step(&[]);
-    }
-
-    fn encrypt(&mut self, bytes: &[u8]) -> Result<(), TcpError> {
-        while !self.encrypt_step(bytes)? {}
-        Ok(())
-    }
-
-    /// Takes one step towards encrypting `bytes`; returns `true` once they are encrypted.
-    fn encrypt_step(&mut self, bytes: &[u8]) -> Result<bool, TcpError> {
-        // Each call needs the same incoming bytes: rustls remembers positions in them.
-        let UnbufferedStatus { discard, state, .. } = self.tls.process(self.incoming.whole());
-        let done = match state? {
-            ConnectionState::WriteTraffic(mut traffic) => match traffic.encrypt(bytes, self.outgoing.room()) {
-                Ok(written) => {
-                    self.outgoing.end += written;
-                    true
-                }
-                Err(EncryptError::InsufficientSize(size)) => {
-                    self.outgoing.grow(&size);
-                    false
-                }
-                // rustls updates the keys long before this.
-                Err(EncryptError::EncryptExhausted) => return Err(TcpError::Closed),
-            },
-            ConnectionState::EncodeTlsData(data) => {
-                self.outgoing.encode(data);
-                false
-            }
-            ConnectionState::TransmitTlsData(data) => {
-                data.done();
-                false
-            }
-            _ => return Err(TcpError::Closed),
-        };
-        self.incoming.start += discard;
-        Ok(done)
+    async fn queue(&mut self, bytes: Bytes) -> Result<(), TcpError> {
+        self.outgoing_bytes += bytes.len();
+        self.outgoing.push(bytes);
+        if self.outgoing_bytes >= WRITE_BYTES { self.flush().await } else { Ok(()) }
     }
 }
 
-impl<S: Side> BlockWriter for TcpConnection<S> {
+impl BlockWriter for TcpConnection {
     /// Linux adapts the buffer to the link.
     const BUFFER_BYTES: u64 = 0;
 
     async fn send(&mut self, bytes: Bytes) -> bool {
-        self.write(&bytes).await.is_ok()
+        self.write(bytes).await.is_ok()
     }
 
     async fn flush(&mut self) -> bool {
@@ -318,59 +169,6 @@ impl<S: Side> BlockWriter for TcpConnection<S> {
 
     /// A peer that waits for an answer sends nothing, so if the socket becomes readable, the peer has closed it.
     async fn gone(&mut self) {
-        let _ = self.tcp.peek(&mut [0]).await;
-    }
-}
-
-impl Incoming {
-    fn is_empty(&self) -> bool {
-        self.start == self.end
-    }
-
-    fn whole(&mut self) -> &mut [u8] {
-        &mut self.bytes[self.start..self.end]
-    }
-
-    /// Free space for at least one record: no more than the beginning of a record is left over from earlier reads.
-    fn room(&mut self) -> &mut [u8] {
-        self.bytes.copy_within(self.start..self.end, 0);
-        self.end -= self.start;
-        self.start = 0;
-        &mut self.bytes[self.end..]
-    }
-}
-
-impl Outgoing {
-    fn len(&self) -> usize {
-        self.end - self.start
-    }
-
-    /// Empties the buffer and returns its records, which must be written now.
-    fn take(&mut self) -> &[u8] {
-        let records = self.start..self.end;
-        self.end = self.start;
-        &self.bytes[records]
-    }
-
-    fn room(&mut self) -> &mut [u8] {
-        if self.len() == 0 && !self.bytes.is_empty() {
-            self.start = self.bytes.as_ptr().align_offset(PAGE_BYTES) + PAGE_BYTES / 4;
-            self.end = self.start;
-        }
-        self.bytes.get_mut(self.end..).unwrap_or_default()
-    }
-
-    fn grow(&mut self, size: &InsufficientSizeError) {
-        self.bytes.resize(self.end + size.required_size, 0);
-    }
-
-    fn encode<D>(&mut self, mut data: EncodeTlsData<'_, D>) {
-        loop {
-            match data.encode(self.room()) {
-                Ok(written) => return self.end += written,
-                Err(EncodeError::InsufficientSize(size)) => self.grow(&size),
-                Err(EncodeError::AlreadyEncoded) => return,
-            }
-        }
+        let _ = self.wire.tcp.peek(&mut [0]).await;
     }
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use rustls::server::UnbufferedServerConnection;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
@@ -11,10 +12,12 @@ use tracing::{debug, warn};
 use weft_transport_proto::{FETCH_BLOCKS_MAX, Frame, ProtocolError};
 use weft_types::BlockHash;
 
-use super::connection::{TcpConnection, TcpError};
-use super::failure;
+use super::connection::TcpConnection;
+use super::error::TcpError;
+use super::{failure, handshake};
 use crate::metrics::Direction;
-use crate::server::{BlockWriter, Outcome, ServedPeer, Server, UNREAD_MAX, session};
+use crate::server::{BlockWriter, ConnectionPermit, Outcome, ServedPeer, Server, UNREAD_MAX, session};
+use crate::threads::Job;
 use crate::tls;
 use crate::trust::{Expected, HandshakeFailure, Verifier};
 use crate::validity::{self, Lifetime, Proof};
@@ -36,7 +39,7 @@ const READ_BYTES: usize = 32 << 10;
 
 /// Serves until the fabric closes. If the port is taken, peers fetch over QUIC.
 pub(crate) fn serve(server: &Arc<Server>, addr: SocketAddr) {
-    match listen(addr, server.core.tuning.shares_port) {
+    match listen(addr, server.core.tuning.sharers > 1) {
         Ok(listener) => drop(tokio::spawn(accept(Arc::clone(server), listener))),
         Err(error) => warn!(%addr, "cannot bind TCP, so peers fetch over QUIC, which needs more CPU: {error}"),
     }
@@ -64,10 +67,8 @@ async fn accept(server: Arc<Server>, listener: TcpListener) {
                 let Some(room) = server.admit() else { continue };
                 let server = Arc::clone(&server);
                 tokio::spawn(async move {
-                    let _room = room;
-                    tokio::select! {
-                        () = serve_connection(&server, tcp, addr) => {}
-                        () = server.core.closed() => {}
+                    if let Some((client, connection)) = greet(&server, tcp, addr, room).await {
+                        client.serve(connection, None).await;
                     }
                 });
             }
@@ -95,7 +96,24 @@ fn yield_to_calls(tcp: &TcpStream, peer: SocketAddr) -> std::io::Result<()> {
     socket.set_priority(PRIORITY)
 }
 
-async fn serve_connection(server: &Arc<Server>, tcp: TcpStream, addr: SocketAddr) {
+/// An authenticated peer.
+struct Client {
+    served: ServedPeer,
+    proof: Proof,
+    lifetime: Lifetime,
+    _room: ConnectionPermit,
+}
+
+/// A request, and its place on the thread that answers it.
+type Assigned = (Frame, Option<Job>);
+
+/// `None` if the handshake failed, which is logged.
+async fn greet(
+    server: &Arc<Server>,
+    tcp: TcpStream,
+    addr: SocketAddr,
+    room: ConnectionPermit,
+) -> Option<(Client, TcpConnection)> {
     let core = &server.core;
     let identity = core.credentials.identity();
     let verifier = Verifier::new(&identity, &core.credentials, Expected::any_role(&identity));
@@ -105,52 +123,85 @@ async fn serve_connection(server: &Arc<Server>, tcp: TcpStream, addr: SocketAddr
         if let Err(error) = yield_to_calls(&tcp, addr) {
             debug!(peer = %addr, "blocks are not marked as low-priority data: {error}");
         }
-        let tls = UnbufferedServerConnection::new(Arc::new(tls::server(&identity, Arc::clone(&verifier))))?;
-        let mut connection = TcpConnection::new(tcp, tls, READ_BYTES, core.metrics.tcp_connection(Direction::In))?;
-        let version = connection.handshake(core.versions).await?;
-        Ok((connection, version))
+        let mut config = tls::server(&identity, Arc::clone(&verifier));
+        config.enable_secret_extraction = true;
+        let tls = UnbufferedServerConnection::new(Arc::new(config))?;
+        let metrics = core.metrics.tcp_connection(Direction::In);
+        let greeted = handshake::greet(tcp, tls, core.versions, READ_BYTES, metrics).await?;
+        core.metrics.agreed(greeted.version);
+        let proof = Proof::from_chain(&greeted.certificates, &identity);
+        let proof = proof.expect("the verifier has parsed the same certificate");
+        let served = ServedPeer::new(Arc::clone(server), proof.peer.clone(), addr, greeted.version);
+        debug!(peer = %addr, who = %served.peer, "serving by TCP");
+        let connection = TcpConnection::new(greeted, core.tuning.by_kernel.then_some(Direction::Out))?;
+        Ok((Client { served, lifetime: Lifetime::of(&proof), proof, _room: room }, connection))
     };
-    let (connection, version) = match tokio::time::timeout(HANDSHAKE_MAX, greeting).await {
-        Ok(Ok(greeted)) => greeted,
-        Ok(Err(error)) => return core.refusals.failed(addr, &failure(error, &verifier)),
-        Err(_) => {
-            let late = HandshakeFailure::Network(format!("no handshake within {HANDSHAKE_MAX:?}"));
-            return core.refusals.failed(addr, &late);
-        }
+    let failed = match tokio::time::timeout(HANDSHAKE_MAX, greeting).await {
+        Ok(Ok(greeted)) => return Some(greeted),
+        Ok(Err(error)) => failure(error, &verifier),
+        Err(_) => HandshakeFailure::Network(format!("no handshake within {HANDSHAKE_MAX:?}")),
     };
-    core.metrics.agreed(version);
-    let proof = connection.certificates().and_then(|chain| Proof::from_chain(chain, &identity));
-    let proof = proof.expect("the verifier has parsed the same certificate");
-    let lifetime = Lifetime::of(&proof);
-    let served = ServedPeer::new(Arc::clone(server), proof.peer.clone(), addr, version);
-    debug!(peer = %addr, who = %served.peer, "serving by TCP");
-    tokio::select! {
-        () = fetches(&served, connection) => {}
-        (_, refusal) = validity::until_invalid(&core.credentials, &proof, lifetime) => {
-            core.refusals.refused_peer(addr, &refusal);
-        }
-    }
+    core.refusals.failed(addr, &failed);
+    None
 }
 
-/// Answers one fetch after the other, until the peer is gone.
-async fn fetches(served: &ServedPeer, mut connection: TcpConnection<UnbufferedServerConnection>) {
-    while let Ok(frame) = tokio::time::timeout(IDLE_FOR, connection.frame()).await {
-        let outcome = match frame {
-            Ok(Frame::Fetch { blocks, block_bytes }) => fetch(served, &mut connection, blocks, block_bytes).await,
-            Ok(other) => Err(ProtocolError::UnexpectedFrame { expected: "Fetch", got: other.kind() }.into()),
-            Err(error) => Err(error),
+impl Client {
+    /// Answers fetches, beginning with the `first`, until the peer is gone. The kernel assigns connections to threads by a
+    /// hash, so the connection moves whenever another thread has less to do.
+    async fn serve(self, mut connection: TcpConnection, first: Option<Assigned>) {
+        let core = &self.served.server.core;
+        let moving = tokio::select! {
+            moving = self.fetches(&mut connection, first) => moving,
+            (_, refusal) = validity::until_invalid(&core.credentials, &self.proof, self.lifetime) => {
+                core.refusals.refused_peer(self.served.addr, &refusal);
+                None
+            }
+            () = core.closed() => None,
         };
-        match outcome {
-            Ok(Outcome::Ok) => {}
-            Err(TcpError::Protocol(fault)) => return served.broke_protocol(&fault),
-            Ok(Outcome::Gone) | Err(_) => return,
+        if let Some((frame, job)) = moving {
+            self.move_to(connection, frame, job);
+        }
+    }
+
+    fn move_to(self, connection: TcpConnection, frame: Frame, job: Job) {
+        job.handle().clone().spawn(async move {
+            if let Ok(connection) = connection.moved_here() {
+                self.serve(connection, Some((frame, Some(job)))).await;
+            }
+        });
+    }
+
+    /// Answers one fetch after the other. Returns the first that is for another thread; `None` when the peer is gone.
+    async fn fetches(&self, connection: &mut TcpConnection, mut first: Option<Assigned>) -> Option<(Frame, Job)> {
+        loop {
+            let next = match first.take() {
+                Some(first) => Ok(first),
+                None => {
+                    let frame = tokio::time::timeout(IDLE_FOR, connection.frame()).await.ok()?;
+                    frame.map(|frame| (frame, self.served.server.least_busy_thread()))
+                }
+            };
+            let outcome = match next {
+                Ok((frame, Some(job))) if !job.is_here() => return Some((frame, job)),
+                Ok((Frame::Fetch { blocks, block_bytes }, _job)) => {
+                    fetch(&self.served, connection, blocks, block_bytes).await
+                }
+                Ok((other, _)) => Err(ProtocolError::UnexpectedFrame { expected: "Fetch", got: other.kind() }.into()),
+                Err(error) => Err(error),
+            };
+            if let Err(TcpError::Protocol(fault)) = &outcome {
+                self.served.broke_protocol(fault);
+            }
+            if !matches!(outcome, Ok(Outcome::Ok)) {
+                return None;
+            }
         }
     }
 }
 
 async fn fetch(
     served: &ServedPeer,
-    connection: &mut TcpConnection<UnbufferedServerConnection>,
+    connection: &mut TcpConnection,
     blocks: u32,
     block_bytes: u64,
 ) -> Result<Outcome, TcpError> {
@@ -165,8 +216,8 @@ async fn fetch(
         Ok(((_room, source), session)) => Ok(served.send_blocks(connection, session, source).await),
         Err(refusal) => {
             let text = refusal.wire_text();
-            connection.write(&Frame::Refuse { code: refusal.code, len: text.len() as u64 }.encode()).await?;
-            connection.write(text.as_bytes()).await?;
+            let frame = Frame::Refuse { code: refusal.code, len: text.len() as u64 }.encode();
+            connection.write(Bytes::from([&frame, text.as_bytes()].concat())).await?;
             Err(refusal)
         }
     };

@@ -78,6 +78,10 @@ impl MemorySink {
 impl BlockSink for MemorySink {
     fn chunk(&mut self, index: usize, offset: u64, bytes: &[u8]) {
         let block = self.arriving.entry(index).or_default();
+        if offset == 0 {
+            // It may begin again on another rail.
+            block.clear();
+        }
         assert_eq!(block.len() as u64, offset, "chunks come in order");
         block.extend_from_slice(bytes);
     }

@@ -1,16 +1,20 @@
 //! Tests of several sockets for blocks, which serve at one port.
 
+use std::collections::HashSet;
 use std::net::UdpSocket;
 use std::num::NonZero;
 use std::sync::Arc;
+use std::thread::ThreadId;
 
 use parking_lot::Mutex;
 use prometheus::Registry;
+use tokio::sync::Barrier;
 use weft_service::certs::Ca;
 use weft_transport::{
-    BindError, BlockRefusal, BlockSink, BlockSource, Carrier, Credentials, Lanes, Metrics, Profile, Target,
+    BindError, BlockBytes, BlockRefusal, BlockSink, BlockSource, Carrier, Credentials, Lanes, Loading, Metrics, Peer,
+    Profile, Target,
 };
-use weft_types::{Checksum, Role};
+use weft_types::{BlockHash, Checksum, Role};
 
 use crate::blocks::{MemorySink, MemorySource, body, request, ways};
 use crate::world::{SOON, count, identity, loopback};
@@ -20,7 +24,7 @@ const LEN: usize = 100_000;
 
 /// A sink that can be inspected after the fetch.
 #[derive(Clone, Default)]
-struct Shared(Arc<Mutex<MemorySink>>);
+pub(crate) struct Shared(pub(crate) Arc<Mutex<MemorySink>>);
 
 impl BlockSink for Shared {
     fn chunk(&mut self, index: usize, offset: u64, bytes: &[u8]) {
@@ -72,6 +76,53 @@ async fn concurrent_fetches_use_separate_connections() {
         }
         server.close().await;
         client.close().await;
+    }
+}
+
+/// Notes the threads on which blocks are read, and sends none before all fetches have begun.
+struct Meeting {
+    blocks: MemorySource,
+    threads: Mutex<HashSet<ThreadId>>,
+    all: Barrier,
+}
+
+impl BlockSource for Meeting {
+    fn read(&self, _: &Peer, _: &BlockHash, _: u64) -> Result<BlockBytes, BlockRefusal> {
+        Err(BlockRefusal::Gone)
+    }
+
+    fn load<'a>(&'a self, peer: &'a Peer, block: &'a BlockHash, block_bytes: u64) -> Loading<'a> {
+        Box::pin(async move {
+            self.all.wait().await;
+            self.threads.lock().insert(std::thread::current().id());
+            self.blocks.read(peer, block, block_bytes)
+        })
+    }
+}
+
+#[tokio::test]
+async fn eight_fetches_are_served_by_eight_threads() {
+    const EIGHT: NonZero<usize> = NonZero::new(8).unwrap();
+    for way in ways() {
+        let ca = Ca::create("test").unwrap();
+        let [server, client] = ["n1", "n2"].map(|name| {
+            let credentials = Credentials::from(&identity(&ca, Role::Node, name));
+            Lanes::bind(loopback(), EIGHT, way, &credentials, &Metrics::register(&Registry::new())).unwrap()
+        });
+        let source =
+            Arc::new(Meeting { blocks: MemorySource::of(8, LEN), threads: Mutex::default(), all: Barrier::new(8) });
+        server.serve(&[Role::Node], &(Arc::clone(&source) as Arc<dyn BlockSource>));
+        let to = Target { addr: server.local_addr(), role: Role::Node, name: None };
+        let mut most = 0;
+        // On a busy machine, some first fetches use QUIC while TCP connects, and the two are divided separately.
+        for _ in 0..3 {
+            let fetch = |number| client.fetch(to.clone(), request([number], LEN), Box::new(Shared::default()), SOON);
+            for fetching in (0..8).map(fetch).collect::<Vec<_>>() {
+                assert_eq!(fetching.await.unwrap().blocks, 1);
+            }
+            most = most.max(std::mem::take(&mut *source.threads.lock()).len());
+        }
+        assert_eq!(most, 8);
     }
 }
 

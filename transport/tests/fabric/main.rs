@@ -11,5 +11,6 @@ mod crashes;
 mod credentials;
 mod datagrams;
 mod lanes;
+mod rails;
 mod subscriptions;
 mod tcp;

@@ -9,6 +9,7 @@ mod engines;
 mod finding;
 mod host;
 mod identity;
+mod rails;
 mod routers;
 mod sampling;
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The two sides of a fetch: an arena that is served, and one that is filled.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
@@ -24,7 +24,7 @@ use crate::bench::engine;
 use crate::bench::latencies::Latencies;
 
 /// Longest fetch: far above what any size takes.
-const DEADLINE: Duration = Duration::from_secs(20);
+pub(super) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// What one round did.
 #[derive(Clone, Copy, Debug)]
@@ -157,19 +157,10 @@ impl Sender {
         fill: impl Fn(usize, &mut [u8]),
     ) -> anyhow::Result<Self> {
         let side = Side::start("bench-sender")?;
-        let arena = engine::arena(size.block_bytes, size.source)?;
-        let blocks: Vec<_> = (0..size.source).map(hash).collect();
-        for (number, slot) in arena.reserve(Owner::NOBODY, &blocks).into_iter().enumerate() {
-            let mut slot = slot.context("an empty arena has no room")?;
-            let bytes = slot.bytes_mut();
-            fill(number, bytes);
-            let checksum = Checksum::of(bytes);
-            drop(slot.commit(checksum));
-        }
+        let source = Arc::new(Serving::new(size, fill)?);
         let fabric = bind(&side, ca, "sender", way, ip)?;
         // There, so that whatever serves is in that side's processor time.
         let serving = fabric.clone();
-        let source = Arc::new(Serving { arena, blocks: size.source });
         side.run(async move { serving.serve(Routes::new().blocks(&[Role::Node], source)) })?;
         Ok(Self { side, fabric })
     }
@@ -243,14 +234,7 @@ async fn bring(
     blocks: &[BlockHash],
     block_bytes: usize,
 ) -> anyhow::Result<()> {
-    let slots = arena.reserve(Owner::NOBODY, blocks);
-    let free = slots.iter().flatten().count();
-    ensure!(
-        free == blocks.len(),
-        "{free} of {} blocks got a slot: the others are here, or nothing can leave",
-        blocks.len()
-    );
-    let mut sink = Filling { slots, complete: 0 };
+    let mut sink = Filling::reserve(arena, blocks)?;
     let request = FetchRequest { blocks: blocks.to_vec(), block_bytes: block_bytes as u64, silence_max: DEADLINE };
     fabric.fetch(to, request, &mut sink, DEADLINE).await?;
     ensure!(sink.complete == blocks.len(), "{} of {} blocks came", sink.complete, blocks.len());
@@ -259,9 +243,25 @@ async fn bring(
 
 /// As a node's: see `serve.rs` there. It has every block that is asked for, by its number's remainder, so that none
 /// that comes was there before.
-struct Serving {
-    arena: Arc<Arena>,
+pub(super) struct Serving {
+    pub(super) arena: Arc<Arena>,
     blocks: usize,
+}
+
+impl Serving {
+    /// `fill` writes the block of each number.
+    pub(super) fn new(size: Size, fill: impl Fn(usize, &mut [u8])) -> anyhow::Result<Self> {
+        let arena = engine::arena(size.block_bytes, size.source)?;
+        let blocks: Vec<_> = (0..size.source).map(hash).collect();
+        for (number, slot) in arena.reserve(Owner::NOBODY, &blocks).into_iter().enumerate() {
+            let mut slot = slot.context("an empty arena has no room")?;
+            let bytes = slot.bytes_mut();
+            fill(number, bytes);
+            let checksum = Checksum::of(bytes);
+            drop(slot.commit(checksum));
+        }
+        Ok(Self { arena, blocks: size.source })
+    }
 }
 
 impl BlockSource for Serving {
@@ -274,9 +274,22 @@ impl BlockSource for Serving {
 }
 
 /// As a node's: each chunk into its slot, committed when the block is whole and proven.
-struct Filling {
+pub(super) struct Filling {
     slots: Vec<Option<ReservedSlot>>,
     complete: usize,
+}
+
+impl Filling {
+    pub(super) fn reserve(arena: &Arc<Arena>, blocks: &[BlockHash]) -> anyhow::Result<Self> {
+        let slots = arena.reserve(Owner::NOBODY, blocks);
+        let free = slots.iter().flatten().count();
+        ensure!(
+            free == blocks.len(),
+            "{free} of {} blocks got a slot: the others are here, or nothing can leave",
+            blocks.len()
+        );
+        Ok(Self { slots, complete: 0 })
+    }
 }
 
 impl BlockSink for Filling {
@@ -294,6 +307,10 @@ impl BlockSink for Filling {
     }
 
     fn refused(&mut self, _: usize, _: BlockRefusal) {}
+
+    fn memory(&mut self, index: usize) -> Option<&mut [u8]> {
+        Some(self.slots[index].as_mut()?.bytes_mut())
+    }
 }
 
 pub(super) fn bind(side: &Side, ca: &Ca, name: &str, way: Tuning, ip: IpAddr) -> anyhow::Result<Fabric> {
@@ -305,7 +322,8 @@ pub(super) fn bind(side: &Side, ca: &Ca, name: &str, way: Tuning, ip: IpAddr) ->
 
 /// The address from which another is reached.
 pub(super) fn facing(other: SocketAddr) -> anyhow::Result<IpAddr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    let any: IpAddr = if other.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
     socket.connect(other)?;
     Ok(socket.local_addr()?.ip())
 }
@@ -316,7 +334,7 @@ fn number(block: &BlockHash) -> usize {
     usize::try_from(u64::from_le_bytes(bytes)).unwrap_or(0)
 }
 
-fn hash(number: usize) -> BlockHash {
+pub(super) fn hash(number: usize) -> BlockHash {
     let mut bytes = [0; BlockHash::LEN];
     bytes[..8].copy_from_slice(&(number as u64).to_le_bytes());
     BlockHash::from_bytes(bytes)

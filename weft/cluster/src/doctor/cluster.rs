@@ -79,6 +79,7 @@ async fn ask_all(cluster: &Cluster, engines: bool) -> Vec<Finding> {
     findings.extend(of_nodes(cluster, &nodes).await);
     findings.extend(others);
     findings.extend(tiers::check(&cluster.fabric, &nodes).await);
+    findings.extend(super::rails::check(&cluster.fabric, &nodes).await);
     findings.extend(bucket::check(&cluster.fabric, &nodes).await);
     findings.extend(of_missing_nodes(&roster));
     findings.push(versions::check(&cluster.fabric, &answering(&answers), &roster).await);
