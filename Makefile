@@ -38,7 +38,7 @@ TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 # Folder in which `make verify` installs ruff, mypy and cargo-deny, and the Python code to check, from connectors/.
 LINTERS ?= target/linters
 DENY = $(LINTERS)/conda/bin/cargo-deny
-LINTED = . ../lab/real ../tests/skips ../tests/dynamo ../tests/engines ../tests/llama-cpp ../tests/models ../tests/versions
+LINTED = . ../tests/chart/test_network.py ../lab/real ../tests/skips ../tests/dynamo ../tests/engines ../tests/llama-cpp ../tests/models ../tests/network ../tests/versions
 
 # Runs `make gpu` on a CPU, with a stand-in for the driver and a small model, once `versions-tools` is done.
 TEST_GPU = mkdir -p target/gpu/driver && ln -sf $(abspath $(BUILT))/debug/libweft_gpu_driver.so target/gpu/driver/libcuda.so.1 && \
@@ -192,6 +192,18 @@ soak: setup fault-tools ## run the same cluster for two hours with few faults, a
 upgrade: setup ## replace the processes of the last release, one by one and under load, with those of this version, and back (RELEASED=its binary; else it is built once)
 	$(WEFT_FOR_TESTS)
 	@tests/upgrade/rolling.py --weft $(BUILT)/debug/weft $(if $(filter command,$(origin RELEASED)),--released $(RELEASED))
+
+.PHONY: network rdma
+network: setup fault-tools ## fetch between two nodes over four slow links, beside one, and while one is lost (needs root)
+	$(WEFT_FOR_TESTS)
+	unshare --net tests/network/rails.py $(BUILT)/debug/weft
+
+rdma: setup ## fetch by RDMA between two nodes, with faults, in an emulated guest that has soft-RoCE and kernel TLS (Debian on x86)
+	@[ -e /usr/include/infiniband/verbs.h ] || $(call install,libibverbs-dev)
+	$(WEFT_FOR_TESTS)
+	$(TEST_CRATES) --lib layouts_and_values_are_those_of_the_header -- --ignored
+	faults=$$($(TEST_CRATES) --test faults --no-run 2>&1 | sed -n 's/^ *Executable .*(\(.*\))$$/\1/p') && [ -n "$$faults" ] && \
+	MEMORY=2G tests/network/soft_roce.sh sh -c "$$faults --ignored --test-threads 1 && tests/network/rdma.py $(BUILT)/debug/weft"
 
 verify: setup verify-python $(DENY) ## check formatting, lints, types, licences and documentation, without changing files
 	$(CARGO) fmt --all --check

@@ -105,6 +105,22 @@ node:
     size: ""
     # Secret with environment variables for access to the bucket: `AWS_REGION`, `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and so on. Default: the identity from `serviceAccount.annotations`, or that of the host.
     secretName: ""
+  # The way of blocks between hosts (docs/network.md).
+  network:
+    # Whether daemons use the host's network instead of the pod network. Network policies do not apply to them then, and their admin port is open on the host's address.
+    host: false
+    # NetworkAttachmentDefinitions of Multus that daemons get interfaces in, such as `[rail-1, other-namespace/rail-2]`.
+    secondary: []
+    # Interfaces or networks over which blocks are fetched side by side, such as `[net1, net2]` or `[10.1.0.0/16]`. Default: those of `secondary`, unless `rdma` is enabled.
+    rails: []
+  # Fetches by RDMA, which are not encrypted (docs/network.md). The hosts' container runtime must not limit locked memory.
+  rdma:
+    # Whether to use it. RoCE needs `network.host` or `network.secondary`.
+    enabled: false
+    # Resources of the device plugin that gives pods the devices, such as `{rdma/hca_shared_devices_a: 1}`. Not needed with `privileged`.
+    resources: {}
+    # Devices to use, such as `[mlx5_0, mlx5_1]`. Default: all active ones.
+    devices: []
   # Secret with the master key for the encryption of blocks on disk and in the bucket: 64 hexadecimal digits in `master.key`, as printed by `openssl rand -hex 32`. Default: no encryption.
   atRestSecret: ""
   # Seconds that a daemon has during its shutdown to transfer blocks that only it has to other daemons. This prolongs a rollout by up to the same time for each daemon, or for each group of `maxUnavailable` daemons.
@@ -226,6 +242,8 @@ router:
 networkPolicy:
   # Whether to create a network policy for each component. Fabric ports are then open only to weft, and admin ports only to monitoring.
   enabled: true
+  # Networks of the hosts whose node daemons use `node.network.host`, such as `[10.0.0.0/16]`: they connect from these addresses.
+  hosts: []
   # Clients that may connect to the routers, as NetworkPolicy peers. Default: all. Clients that connect through a LoadBalancer or NodePort are not pods: allow them by address (`ipBlock`).
   clients: []
   # Pods that may connect to admin ports, as NetworkPolicy peers. Default: all pods of all namespaces.

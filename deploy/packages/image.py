@@ -12,7 +12,9 @@ import oci
 from programs import Programs, architecture, prepare
 from release import ROOT, Release, of_checkout
 
-PACKAGES = ("libc6", "libgcc-s1", "ca-certificates", "tzdata", "base-files", "netbase")
+# Loaded only if a node is configured for RDMA.
+VERBS = ("libibverbs1", "ibverbs-providers", "libnl-3-200", "libnl-route-3-200")
+PACKAGES = ("libc6", "libgcc-s1", "ca-certificates", "tzdata", "base-files", "netbase", *VERBS)
 USER = 65532
 HOME = "home/nonroot"
 

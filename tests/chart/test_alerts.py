@@ -88,6 +88,8 @@ CASES = {
          [series("weft_node_fetch_failures_total", "0x50 1x50", reason="peer", **POD), series("weft_node_fetch_duration_seconds_count", "0x50 1x50", **POD)], "60m", POD),
     "WeftFetchSlow": (hist("weft_node_fetch_duration_seconds", "0x100", "0+600x100", ("1", "2"), **POD),
                    hist("weft_node_fetch_duration_seconds", "0+600x100", "0+600x100", ("1", "2"), **POD), "60m", POD),
+    "WeftRailDown": ([series("weft_transport_rail_failures_total", "0+1x60", rail="a", **POD)], [series("weft_transport_rail_failures_total", "0x10 4x60", rail="a", **POD)], "25m", POD),
+    "WeftRailDown, by a missing device": ([series("weft_transport_rail_problems", "1x60", **POD)], [series("weft_transport_rail_problems", "0x60", **POD)], "25m", POD),
     "WeftIndexDiverged": ([series("weft_node_divergence_blocks", "600x60", tier="host", **POD), series("weft_node_divergence_blocks", "600x60", tier="device", **POD)],
                        [series("weft_node_divergence_blocks", "600x60", tier="host", **POD)], "30m", POD),
     "WeftDiskErrors": ([series("weft_node_disk_errors_total", "0x10 1x60", **POD)], [series("weft_node_disk_errors_total", "1x60", **POD)], "15m", POD),

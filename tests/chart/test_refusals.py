@@ -46,6 +46,9 @@ REFUSED = {
     "a level of other loggers for a part": (["log.level=info\\,weft_node=verbose"], "/log/level"),
     "an empty section": (["router=null"], "missing property 'router'"),
     "an empty section in another": (["router.service=null"], "missing property 'service'"),
+    "two kinds of network": (["node.network.host=true", "node.network.secondary={a}"], "Multus adds no interfaces"),
+    "a host network that policies shut out": (["node.network.host=true", "networkPolicy.enabled=true"], "networkPolicy.hosts is empty"),
+    "RDMA without a device": (["node.rdma.enabled=true"], "daemons would see no device"),
     "an unknown mode": (["tls.mode=disabled"], "mode"),
     "a model that is nowhere": (["router.models[0].name=m"], "m is not the name of a model on Hugging Face"),
 }

@@ -195,6 +195,16 @@ groups:
           summary: Fetches from peers are slow
           description: "The 99th percentile is {{ $value | humanizeDuration }}: computing the blocks may be faster."
           runbook_url: docs/runbooks/WeftFetchSlow.md
+      - alert: WeftRailDown
+        expr: >-
+          max by (namespace, pod, instance) (weft_transport_rail_problems) > 0
+          or sum by (namespace, pod, instance) (increase(weft_transport_rail_failures_total[5m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A node daemon cannot use one of its rails
+          description: A network card or an RDMA port is missing, or does not reach a peer. Blocks take a slower way.
+          runbook_url: docs/runbooks/WeftRailDown.md
       - alert: WeftDiskErrors
         expr: increase(weft_node_disk_errors_total[6h]) > 0
         labels: {severity: warning}

@@ -2,6 +2,10 @@
 {{- $name := include "weft.fullname" . }}
 {{- /* Of this release, and of one beside it in another namespace: the fabric itself checks certificates. */ -}}
 {{- $weft := dict "namespaceSelector" (dict) "podSelector" (dict "matchLabels" (dict "app.kubernetes.io/part-of" "weft")) }}
+{{- $fabric := list $weft }}
+{{- range .Values.networkPolicy.hosts }}
+{{- $fabric = append $fabric (dict "ipBlock" (dict "cidr" .)) }}
+{{- end }}
 {{- $any := dict "namespaceSelector" (dict) }}
 {{- $monitoring := .Values.networkPolicy.monitoring | default (list $any) }}
 {{- if .Values.metadata.enabled }}
@@ -18,7 +22,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from:
-        {{- toYaml (list $weft) | nindent 8 }}
+        {{- toYaml $fabric | nindent 8 }}
       ports:
         - {port: 7400, protocol: UDP}
     - from:
@@ -41,7 +45,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from:
-        {{- toYaml (list $weft) | nindent 8 }}
+        {{- toYaml $fabric | nindent 8 }}
       ports:
         - {port: 7410, protocol: UDP}
         - {port: 7412, protocol: UDP}
@@ -80,7 +84,7 @@ spec:
     {{- end }}
     {{- end }}
     - from:
-        {{- toYaml (list $weft) | nindent 8 }}
+        {{- toYaml $fabric | nindent 8 }}
       ports:
         - {port: 7420, protocol: UDP}
     - from:

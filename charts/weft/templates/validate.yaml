@@ -27,6 +27,15 @@
 {{- if and .node.enabled .node.disk.path (not .node.disk.size) }}
 {{- fail "node.disk.path is set and node.disk.size is empty: set how much of all its drives the tier may use, such as --set node.disk.size=2TiB." }}
 {{- end }}
+{{- if and .node.enabled .node.network.host .node.network.secondary }}
+{{- fail "node.network.host is true and node.network.secondary is set: Multus adds no interfaces to pods on the host's network. Name the host's interfaces in node.network.rails instead." }}
+{{- end }}
+{{- if and .node.enabled .node.network.host .networkPolicy.enabled (not .networkPolicy.hosts) }}
+{{- fail "node.network.host is true and networkPolicy.hosts is empty: the network policies would keep daemons from the members. Name the hosts' addresses, such as --set 'networkPolicy.hosts={10.0.0.0/16}'." }}
+{{- end }}
+{{- if and .node.enabled .node.rdma.enabled (not (or .node.rdma.resources .node.privileged)) }}
+{{- fail "node.rdma.enabled is true and node.rdma.resources is empty: daemons would see no device. Name the resource of your RDMA device plugin, such as --set 'node.rdma.resources.rdma/hca_shared_devices_a=1'." }}
+{{- end }}
 {{- if and .node.enabled .node.object.url (not .node.object.size) }}
 {{- fail "node.object.url is set and node.object.size is empty: set how much all node daemons together may store there, such as --set node.object.size=10TiB." }}
 {{- end }}

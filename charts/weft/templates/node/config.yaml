@@ -8,6 +8,16 @@ metadata:
 data:
   weft.toml: |
     admin = "{{ include "weft.any" . }}:7411"
+    {{- $rails := .Values.node.network.rails }}
+    {{- if not (or $rails .Values.node.rdma.enabled) }}
+    {{- range $index, $_ := .Values.node.network.secondary }}
+    {{- /* Multus names interfaces in this way. */}}
+    {{- $rails = append $rails (printf "net%d" (add1 $index)) }}
+    {{- end }}
+    {{- end }}
+    {{- with $rails }}
+    rails = {{ toJson . }}
+    {{- end }}
     socket = "/run/weft/node.sock"
     state_dir = "/var/lib/weft/node"
     host_memory = {{ include "weft.size" .Values.node.hostMemory | quote }}
@@ -32,6 +42,11 @@ data:
     url = {{ .url | quote }}
     size = {{ include "weft.size" .size | quote }}
     {{- end }}
+    {{- end }}
+    {{- if .Values.node.rdma.enabled }}
+
+    [rdma]
+    devices = {{ toJson .Values.node.rdma.devices }}
     {{- end }}
     {{- if .Values.node.atRestSecret }}
 

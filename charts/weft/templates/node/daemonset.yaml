@@ -30,12 +30,19 @@ spec:
         # For `kubectl exec` and `kubectl logs`, which would say each time which container they chose.
         kubectl.kubernetes.io/default-container: node
         checksum/config: {{ include (print $.Template.BasePath "/node/config.yaml") $ | sha256sum }}
+        {{- with .network.secondary }}
+        k8s.v1.cni.cncf.io/networks: {{ join "," . | quote }}
+        {{- end }}
         {{- with .podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
       serviceAccountName: {{ include "weft.fullname" $ }}
       automountServiceAccountToken: false
+      {{- if .network.host }}
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
       # weft needs none of the variables that Kubernetes would add for each Service.
       enableServiceLinks: false
       # To hand blocks over, then for what is under way (--drain, which leaving and ending each may take).
@@ -113,6 +120,9 @@ spec:
               memory: {{ .hugePages | ternary $overhead (add $memory $overhead) }}Mi
               {{- if .hugePages }}
               hugepages-2Mi: {{ $memory }}Mi
+              {{- end }}
+              {{- if and .rdma.enabled .rdma.resources }}
+              {{- toYaml .rdma.resources | nindent 14 }}
               {{- end }}
           volumeMounts:
             - {name: config, mountPath: /etc/weft, readOnly: true}
