@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 use weft_engines::endpoint::Number;
 use weft_engines::outcome::Outcome;
 use weft_engines::residency::OnNode;
-use weft_policy::{Considered, Decision};
+use weft_policy::{Considered, Costs, Decision, ScoringContext};
 use weft_prompts::prompt::HandedOver;
 use weft_types::{EndpointId, NodeId, TenantId};
 
@@ -107,7 +107,7 @@ pub(crate) struct Attempt {
     pub(crate) caches: SmallVec<[Caches; 8]>,
     /// Number of endpoints that were not picked and are not in `others`.
     pub(crate) left_out: usize,
-    pub(crate) beta: f64,
+    pub(crate) context: ScoringContext,
     /// Time from `at` to the decision.
     pub(crate) took: Duration,
     pub(crate) failed: Option<String>,
@@ -132,7 +132,7 @@ impl Attempt {
         caches: impl Fn(&EndpointId) -> Caches,
         took: Duration,
     ) -> Self {
-        let Decision { picked, considered: mut others, beta, .. } = decision;
+        let Decision { picked, considered: mut others, context, .. } = decision;
         let picked = others.swap_remove(picked);
         let by_cost = |a: &Considered, b: &Considered| a.terms.cost_seconds.total_cmp(&b.terms.cost_seconds);
         let left_out = others.len().saturating_sub(Self::OTHERS_MAX);
@@ -143,7 +143,7 @@ impl Attempt {
         }
         others.sort_by(by_cost);
         let caches = once(&picked).chain(&others).map(|one| caches(&one.endpoint)).collect();
-        Self { picked, number, others, caches, left_out, beta, took, failed: None }
+        Self { picked, number, others, caches, left_out, context, took, failed: None }
     }
 
     /// The picked endpoint, and then the others.
@@ -153,9 +153,12 @@ impl Attempt {
 
     fn as_json(&self) -> Value {
         let mut stood = self.considered().map(|(one, caches)| {
-            let mut one = json!(one);
-            one["on_node"] = json!(caches.on_node);
-            one
+            let mut shown = json!(one);
+            shown["on_node"] = json!(caches.on_node);
+            for (name, seconds) in released_terms(&one.terms.costs) {
+                shown["terms"][name] = json!(seconds);
+            }
+            shown
         });
         let picked = stood.next();
         let others = stood.collect::<Vec<_>>();
@@ -163,10 +166,22 @@ impl Attempt {
         let mut guessed: Vec<_> = guessed.map(|(one, _)| &one.endpoint).collect();
         guessed.sort();
         json!({
-            "picked": picked, "others": others, "left_out": self.left_out, "beta": self.beta,
+            "picked": picked, "others": others, "left_out": self.left_out, "context": self.context,
+            "beta": f64::from(self.picked.in_flight) + 1.0,
             "decision_seconds": self.took.as_secs_f64(), "failed": self.failed, "guessed": guessed,
         })
     }
+}
+
+/// The costs as commit f29358a9 groups and names them.
+fn released_terms(costs: &Costs) -> [(&'static str, f64); 5] {
+    [
+        ("first_seconds", costs.ttft),
+        ("answer_seconds", costs.decode),
+        ("others_seconds", costs.stall + costs.queue),
+        ("full_seconds", costs.eviction + costs.limit),
+        ("shared_seconds", costs.shared.abs()),
+    ]
 }
 
 impl Record {
@@ -332,6 +347,7 @@ pub(crate) mod tests {
             avoided_seconds: 0.0,
             overlap,
             peer: Some("n9".parse().unwrap()),
+            estimate: weft_policy::EngineEstimate::default(),
             terms,
         }
     }
@@ -343,7 +359,7 @@ pub(crate) mod tests {
             others: Vec::new(),
             caches: SmallVec::from_elem(Caches::default(), 2),
             left_out: 0,
-            beta: 0.0,
+            context: ScoringContext::default(),
             took: Duration::ZERO,
             failed: None,
         }

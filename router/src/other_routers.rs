@@ -1,6 +1,6 @@
 //! Exchange with other routers in front of the same engines. Each is polled for the requests that it has in flight at
-//! each endpoint, for the pace of the answers from there, for sessions that pause or go on, and for the prompts that it
-//! sent there: without metadata for all, and otherwise for those that the index does not list yet.
+//! each endpoint, for sessions that pause or go on, and for the prompts that it sent there: without metadata for all, and
+//! otherwise for those that the index does not list yet.
 //!
 //! Each router only knows its own requests, and without this, all of them would take the same endpoint for idle. It is
 //! best effort: a router that does not answer is left out, and nothing waits for it.
@@ -17,14 +17,14 @@ use tokio::net::lookup_host;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{info, warn};
-use weft_policy::{Load, Pace};
+use weft_policy::Load;
 use weft_service::run::chain;
 use weft_transport::{Fabric, Routes, Target};
 use weft_types::{EndpointId, Role};
 
 use self::methods::{
-    ComingPrompts, ComingRequest, ComingResponse, InFlight, InFlightRequest, Loads, LoadsResponse, Paces, PacesRequest,
-    PacesResponse, PauseEvents, PausesRequest, PausesResponse,
+    ComingPrompts, ComingRequest, ComingResponse, InFlight, InFlightRequest, Loads, LoadsResponse, PauseEvents,
+    PausesRequest, PausesResponse,
 };
 use self::without_metadata::AdminLink;
 pub(crate) use self::without_metadata::page;
@@ -33,8 +33,8 @@ use crate::server::settled;
 
 /// Polling interval: few requests come in between, and a handful of routers cost a thousandth of a core.
 const EVERY: Duration = Duration::from_millis(100);
-/// Every so many polls, it is also asked for paces and pauses: once a second.
-const PACES_EVERY: u32 = 10;
+/// Every so many polls, it is also asked for pauses: once a second.
+const PAUSES_EVERY: u32 = 10;
 /// Polling interval for a router that does not answer.
 const EVERY_UNANSWERED: Duration = Duration::from_secs(1);
 const WITHIN: Duration = Duration::from_millis(500);
@@ -48,7 +48,6 @@ pub(crate) fn follow(fabric: Option<Fabric>, names: &[String], gateway: &Arc<Gat
     if let Some(fabric) = &fabric {
         let loads = Arc::clone(&gateway.fleet);
         let in_flight = Arc::clone(&gateway.fleet);
-        let paces = Arc::clone(&gateway.fleet);
         let coming = Arc::clone(&gateway.fleet);
         let prompts = Arc::clone(&gateway.prompts);
         let routes = Routes::new()
@@ -59,10 +58,6 @@ pub(crate) fn follow(fabric: Option<Fabric>, names: &[String], gateway: &Arc<Gat
             .rpc::<InFlight, _, _>(&[Role::Router], move |_, _| {
                 let loads = in_flight.lock().loads(Instant::now());
                 async move { Ok(LoadsResponse { loads }.into()) }
-            })
-            .rpc::<Paces, _, _>(&[Role::Router], move |_, _| {
-                let paces = paces.lock().paces(Instant::now());
-                async move { Ok(PacesResponse { paces }) }
             })
             .rpc::<ComingPrompts, _, _>(&[Role::Router], move |_, ComingRequest { after }| {
                 let (prompts, next) = coming.lock().coming_after(Instant::now(), after);
@@ -157,13 +152,12 @@ struct Told {
     loads: Vec<(EndpointId, Load)>,
     /// `None`, here and below: it was not asked, or does not know.
     coming: Option<ComingResponse>,
-    paces: Option<Vec<(EndpointId, Pace)>>,
     pauses: Option<PausesResponse>,
 }
 
 impl Link {
     /// Polls the other router. `Ok(None)`: it is this router itself. `coming_after`: number for [`ComingRequest`].
-    /// `pauses_after`: asks for paces, too, and for the pauses after this number.
+    /// `pauses_after`: also asks for the pauses after this number.
     async fn ask(&mut self, coming_after: u64, pauses_after: Option<u64>) -> Result<Option<Told>, String> {
         let (fabric, target) = match self {
             Self::Fabric(fabric, target) => (fabric, target),
@@ -177,15 +171,13 @@ impl Link {
             told => told,
         };
         let loads = answer.map_err(|error| chain(&error))?.loads;
-        let mut told = Told { loads, coming: None, paces: None, pauses: None };
+        let mut told = Told { loads, coming: None, pauses: None };
         // An older release refuses all that follows. It is left out then, as if nothing were known.
         if told.loads.iter().any(|(_, load)| load.waiting > 0) {
             told.coming =
                 fabric.call::<ComingPrompts>(target, &ComingRequest { after: coming_after }, WITHIN).await.ok();
         }
         if let Some(after) = pauses_after {
-            let answer = fabric.call::<Paces>(target, &PacesRequest {}, WITHIN).await;
-            told.paces = answer.ok().map(|answer| answer.paces);
             told.pauses = fabric.call::<PauseEvents>(target, &PausesRequest { after }, WITHIN).await.ok();
         }
         Ok(Some(told))
@@ -210,11 +202,11 @@ impl Other {
         let mut polls = 0_u32;
         loop {
             ticks.tick().await;
-            let pauses_after = polls.is_multiple_of(PACES_EVERY).then_some(self.heard_of_pauses);
+            let pauses_after = polls.is_multiple_of(PAUSES_EVERY).then_some(self.heard_of_pauses);
             let in_flight = match link.ask(self.heard_of_coming, pauses_after).await {
                 // It is this router itself.
                 Ok(None) => return,
-                Ok(Some(Told { loads, coming, paces, pauses })) => {
+                Ok(Some(Told { loads, coming, pauses })) => {
                     if let Some((heard, sessions)) = pauses.zip(self.gateway.prompts.sessions.as_ref()) {
                         self.heard_of_pauses = heard.next;
                         sessions.add_remote(&heard.events);
@@ -225,9 +217,6 @@ impl Other {
                     if let Some(ComingResponse { prompts, next }) = coming {
                         self.heard_of_coming = next;
                         fleet.add_remote_coming(Instant::now(), prompts);
-                    }
-                    if let Some(paces) = paces {
-                        fleet.update_remote_paces(Instant::now(), self.number, paces);
                     }
                     Some(requests)
                 }

@@ -1,5 +1,5 @@
-//! Fleets to compare rules on: small and large ones, with engines that join, leave, are not equally fast, or do not report
-//! their caches. Their routers are not told how fast they are.
+//! Fleets to compare rules on: small and large ones, with engines that join, leave, are not equally fast, have nodes, or do
+//! not report their caches. Their routers are not told how fast they are.
 
 use weft_engine_model::{Gpu, Model};
 
@@ -30,6 +30,8 @@ pub fn fleets() -> Vec<(&'static str, Setup)> {
         ("8 H100", of(8, large)),
         ("8 H100, 3 routers", Setup { routers: 3, ..of(8, large) }),
         ("16 x 4 H100, 70B", of(16, engine("llama-3.1-70b", "h100", 4))),
+        ("3 L4, nodes", of(3, small).with_nodes()),
+        ("8 H100, nodes", of(8, large).with_nodes()),
         ("3 L4, router alone", Setup { reports: false, ..of(3, small) }),
         ("3 L4, memory unknown", Setup { reports: false, tells_memory: false, ..of(3, small) }),
         ("16 H100, 2 routers alone", Setup { reports: false, routers: 2, ..of(16, large) }),

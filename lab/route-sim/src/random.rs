@@ -56,7 +56,11 @@ impl RandomFleet {
             rate_error: None,
             ..Setup::default()
         };
+        let traffic = traffic_for(&engine, dice);
+        let load = one_of(&LOADS, dice);
+        let setup = if reports && dice.random_bool(0.5) { setup.with_nodes() } else { setup };
         let traits = [
+            (setup.host.is_some(), ", nodes".to_owned()),
             (has_few_places, format!(", {} places", engine.requests)),
             (setup.routers > 1, ", 2 routers".to_owned()),
             (!setup.reports, ", alone".to_owned()),
@@ -65,7 +69,7 @@ impl RandomFleet {
         ];
         let traits: String = traits.into_iter().filter_map(|(has, words)| has.then_some(words)).collect();
         let name = format!("#{number} {} x {gpus} {gpu}, {model}{traits}", setup.replicas);
-        Self { name, setup, traffic: traffic_for(&engine, dice), load: one_of(&LOADS, dice) }
+        Self { name, setup, traffic, load }
     }
 }
 

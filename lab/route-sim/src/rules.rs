@@ -1,6 +1,7 @@
 //! Routing rules by name: weft's own, those of other routers according to their sources, and an upper bound.
 
 mod affinity;
+mod guessed;
 mod load;
 mod oracle;
 mod scored;
@@ -60,10 +61,10 @@ fn of_others(name: &str, setup: &Setup, workload: &Workload) -> Option<Box<dyn R
         "longest-prefix" => Box::new(affinity::LongestPrefix),
         "prefix-hash" => Box::new(affinity::PrefixHash),
         "sglang" => Box::new(affinity::Sglang::new(workload.blocks)),
-        "gie" => Box::new(scored::Gie::new(setup, workload)),
-        "llmd" => Box::new(scored::Llmd),
-        "dynamo" => Box::new(scored::Dynamo { decode_weight: 1.0 }),
-        "dynamo-prefill" => Box::new(scored::Dynamo { decode_weight: 0.0 }),
+        "gie" => Box::new(scored::Llmd::default_profile(setup, workload)),
+        "llmd" => Box::new(scored::Llmd::precise_profile(setup, workload)),
+        "dynamo" => Box::new(scored::Dynamo::new(1.0, setup, workload)),
+        "dynamo-prefill" => Box::new(scored::Dynamo::new(0.0, setup, workload)),
         "greedy" => Box::new(load::Greedy),
         "oracle-pool" => Box::new(oracle::Pool),
         _ => return None,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use weft_engine_model::{Gpu, Limits, Model, Speeds, kv_tokens, speeds};
+use weft_policy::Weights;
 
 /// A fleet of replicas, all with the same model.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -42,6 +43,8 @@ pub struct Setup {
     pub tells_memory: bool,
     /// Setting `admission.reserve_within` of weft's routers.
     pub reserve_within: Duration,
+    /// Weights of weft's routers.
+    pub weights: Weights,
 }
 
 /// The speed and the limits of an engine.
@@ -158,6 +161,14 @@ impl Setup {
     /// The index has one bit per replica.
     pub const REPLICAS_MAX: usize = 64;
 
+    /// The same fleet with a node for each engine. It has host memory for four times the engine's KV cache, loads at
+    /// 25 GB/s, and fetches from peers at 3 GB/s.
+    #[must_use]
+    pub fn with_nodes(self) -> Self {
+        let host = Host { tokens: 4 * self.engine.device_tokens, bytes_per_s: 25e9 };
+        Self { host: Some(host), peer_bytes_per_s: 3e9, ..self }
+    }
+
     /// Number of nodes.
     #[must_use]
     pub fn nodes(&self) -> usize {
@@ -218,6 +229,7 @@ impl Default for Setup {
             reports: true,
             tells_memory: true,
             reserve_within: Duration::ZERO,
+            weights: Weights::DEFAULT,
         }
     }
 }

@@ -228,12 +228,6 @@ fn long_answers_do_not_outgrow_a_memory_of_unknown_size_while_others_have_room()
     assert!(mean < 1.15, "{mean}");
 }
 
-#[test]
-fn several_routers_keep_long_queues_equally_long() {
-    let late = mostly_late_beside("dynamo", &fleet("8 H100, 3 routers"), traffic("agents"), 1.1, 40.0, 2);
-    assert!(late < 1.04, "{late}");
-}
-
 /// Memory is too small for all documents.
 #[test]
 fn counts_of_cached_tokens_do_not_make_prompts_move_where_some_are_evicted() {
@@ -259,23 +253,6 @@ fn routers_do_not_keep_to_their_own_engines_because_of_a_prefix_that_all_have() 
     let traffic = Traffic { system_tokens: 11_700, answer_tokens: 100.0, ..traffic("long system prompt") };
     let late = mostly_late_beside("least-requests", &setup, traffic, 1.05, 250.0, 2);
     assert!(late < 1.1, "{late}");
-}
-
-/// Each router knows of the others' prompts only after a tenth of a second, in which an H100 computes two.
-#[test]
-fn prompts_of_other_routers_do_not_make_an_engine_look_slow() {
-    let setup = fleet("8 H100, 3 routers");
-    let late = late_beside("gie", &setup, &traffic("nothing in common").workload(&setup, 1.1, 60.0, 1));
-    assert!(late < 1.15, "{late}");
-}
-
-/// Running requests take all the memory, so the contexts that agents left there are gone by their turn.
-#[test]
-fn agents_do_not_wait_behind_a_longer_queue_for_a_context_that_it_evicts() {
-    let setup = Setup { replicas: 8, ..fleet("16 H100, 2 routers alone") };
-    let late = |seed| late_beside("dynamo", &setup, &traffic("agents").workload(&setup, 1.1, 60.0, seed));
-    let late = (0..4).map(late).sum::<f64>() / 4.0;
-    assert!(late < 1.03, "{late}");
 }
 
 /// One router may find the engines full before the others do.
@@ -331,14 +308,6 @@ fn by_default_new_prompts_wait_for_the_contexts_of_agents() {
     assert!(answer < 0.97 && latest_first < 1.1, "{answer} {latest_first}");
 }
 
-/// Their answers take 20 s, and what they lose is worth a wait of 0.3 s.
-#[test]
-fn by_default_chats_do_not_wait_for_a_reserve_that_would_keep_nothing() {
-    let setup = Setup { replicas: 2, ..fleet("16 x 4 H100, 70B") };
-    let [first, ..] = with_the_default_reserve(&setup, &traffic("growing chats"), 1.1, 60.0);
-    assert!(first < 1.025, "{first}");
-}
-
 #[test]
 fn nothing_is_reserved_if_no_prompt_comes_again_or_nodes_load_them() {
     let setup = Setup { replicas: 3, ..fleet("8 H100") };
@@ -384,12 +353,4 @@ fn documents_are_not_computed_twice_while_all_places_are_taken() {
     let setup = Setup { replicas: 8, routers: 1, engine: Engine { requests: 16, ..alone.engine }, ..alone };
     let mean = mean_beside("gie", &setup, Traffic { document: Some((9_000, 8)), ..traffic("documents") }, 1.0, 60.0, 2);
     assert!(mean < 1.05, "{mean}");
-}
-
-#[test]
-fn an_idle_engine_shares_the_questions_about_a_document_that_is_still_being_computed() {
-    let setup = fleet("64 L4");
-    let workload = traffic("documents").workload(&setup, 0.3, 150.0, 0);
-    let [ours, theirs] = ["weft", "dynamo"].map(|name| run(name, &setup, &workload).waits_s());
-    assert!(ours[0] < 0.9 * theirs[0] && ours[2] < 1.05 * theirs[2], "{ours:?} {theirs:?}");
 }

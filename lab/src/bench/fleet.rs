@@ -16,6 +16,7 @@ mod running;
 mod waits;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,6 +26,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::json;
+use weft_policy::Weights;
 use weft_route_sim::{NAMES, RandomFleet, Setup, Traffic, Variation, Workload, fleets};
 
 use self::waits::{NEAR, Waits};
@@ -46,6 +48,8 @@ const REQUESTS: f64 = 3000.0;
 const REPEATED_MAX: f64 = 20.0;
 /// The runs of a cell are doubled while it is in doubt, until they have had so many requests.
 const REQUESTS_IN_DOUBT: f64 = 100_000.0;
+/// A cell is lost if a figure is more than so many times the best other policy's.
+const LOST: f64 = 1.15;
 /// The figures of each cell.
 const FIGURES: [&str; 4] = ["ttft_mean", "ttft_p95", "answer_mean", "answer_p95"];
 
@@ -62,6 +66,13 @@ pub(crate) struct FleetArgs {
     /// numbered, and always the same: `--only '#12 '` picks one.
     #[arg(long, value_name = "FLEETS", conflicts_with = "plot", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     random: Option<u64>,
+    /// Number of the first random fleet.
+    #[arg(long, value_name = "NUMBER", default_value_t = 0, requires = "random", value_parser = clap::value_parser!(u64).range(..=1_000_000))]
+    from: u64,
+    /// Leave a term out of weft's cost, and compare with the whole policy instead of others: the ratios are what the term
+    /// earns.
+    #[arg(long, value_name = "TERM", value_parser = terms(), conflicts_with_all = ["policy", "processes"])]
+    without: Option<Weights>,
     /// Change every cell: sessions begin in bursts, every 15 s; all answers are equally long; the way to an engine and
     /// back takes 20 ms; half of the load is another kind of traffic; or the engines have the speeds 0.5, 1.5 and 1.
     #[arg(long, value_name = "VARIATION", value_parser = variations())]
@@ -102,6 +113,11 @@ fn variations() -> impl TypedValueParser<Value = Variation> {
     PossibleValuesParser::new(Variation::ALL.map(|(name, _)| name)).try_map(named).map(|(_, variation)| variation)
 }
 
+fn terms() -> impl TypedValueParser<Value = Weights> {
+    let named = |name: String| Weights::WITHOUT.into_iter().find(|(known, _)| *known == name).ok_or("there is none");
+    PossibleValuesParser::new(Weights::WITHOUT.map(|(name, _)| name)).try_map(named).map(|(_, weights)| weights)
+}
+
 /// One kind of traffic on one fleet.
 #[derive(Clone)]
 struct Cell {
@@ -125,14 +141,17 @@ pub(crate) async fn run(args: FleetArgs) -> anyhow::Result<()> {
         "real processes have only the latency of this machine: leave out `--with latency` or `--processes`"
     );
     let seconds = args.seconds.unwrap_or(if args.processes { 60 } else { 600 });
-    let mut cells = cells(args.random, args.common.quick, &args.only, seconds.into());
+    let mut cells =
+        cells(args.random.map(|count| args.from..args.from + count), args.common.quick, &args.only, seconds.into());
     ensure_each_is_found(&args.only, &cells)?;
     for cell in &mut cells {
         cell.variation = args.with;
         cell.setup = args.with.map_or(cell.setup, |variation| variation.setup(cell.setup));
         cell.setup.reserve_within = Duration::from_secs(args.reserve_within);
+        cell.setup.weights = args.without.unwrap_or(Weights::DEFAULT);
     }
-    let FleetArgs { common, processes, jobs, peers, policy, seeds, .. } = args;
+    let FleetArgs { common, processes, jobs, peers, policy, seeds, without, .. } = args;
+    let policy = if without.is_some() { vec!["weft".to_owned()] } else { policy };
     let seeds = if common.quick { 1 } else { seeds };
     let results = if processes {
         scratch::with(None, processes::compare(&cells, seeds, jobs.into(), peers.as_deref())).await?
@@ -165,13 +184,13 @@ fn report(
     finished
 }
 
-/// So many `random` cells, or those of the grid: with `is_quick`, only at the middle one of the loads.
-fn cells(random: Option<u64>, is_quick: bool, only: &[String], span_max_s: f64) -> Vec<Cell> {
+/// The `random` cells with these numbers, or those of the grid: with `is_quick`, only at the middle one of the loads.
+fn cells(random: Option<Range<u64>>, is_quick: bool, only: &[String], span_max_s: f64) -> Vec<Cell> {
     let cell =
         |fleet, setup, traffic, load| Cell { fleet, setup, traffic, variation: None, load, span_max_s, is_quick };
     let mut cells = Vec::new();
-    if let Some(count) = random {
-        let fleets = (0..count).map(RandomFleet::numbered);
+    if let Some(numbers) = random {
+        let fleets = numbers.map(RandomFleet::numbered);
         cells.extend(fleets.map(|fleet| cell(fleet.name, fleet.setup, fleet.traffic, fleet.load)));
     } else {
         let loads = if is_quick { &LOADS[1..2] } else { &LOADS[..] };
@@ -247,13 +266,15 @@ impl Cell {
         let requests = self.requests_per_s() * self.span_s();
         let repeated = (REQUESTS / 2.0 / requests).ceil().clamp(1.0, REPEATED_MAX);
         let others = others.iter().map(String::as_str);
+        let whole = Setup { weights: Weights::DEFAULT, ..self.setup };
         let mut runs = Vec::new();
         let mut wanted = seeds * repeated as u64;
         loop {
             for seed in runs.len() as u64..wanted {
                 let workload = self.workload(seed);
-                let figures = |name| Ok(Runs::one(name, &self.setup, &workload, seed)?.waits_s());
-                runs.push(std::iter::once("weft").chain(others.clone()).map(figures).collect::<anyhow::Result<_>>()?);
+                let figures = |(name, setup)| Ok(Runs::one(name, setup, &workload, seed)?.waits_s());
+                let all = std::iter::once(("weft", &self.setup)).chain(others.clone().map(|name| (name, &whole)));
+                runs.push(all.map(figures).collect::<anyhow::Result<_>>()?);
             }
             let waits = Waits::mean(others.clone(), &runs);
             if self.is_quick || !waits.is_in_doubt() || wanted as f64 * requests >= REQUESTS_IN_DOUBT {
@@ -278,6 +299,8 @@ fn table(cells: &[Cell], waits: &[Waits]) -> Table {
 /// For each figure, the mean ratio to the best other policy, and in how many cells weft's is near it; then, in how many
 /// cells all four are, beside the best other policy.
 fn measured(cells: &[Cell], waits: &[Waits], processes: bool) -> Measured {
+    // A policy without one of its terms has no goals.
+    let is_whole = cells[0].setup.weights == Weights::DEFAULT;
     let mut bars = Vec::new();
     for (figure, name) in FIGURES.iter().enumerate() {
         let ratios = || waits.iter().map(|waits| waits.ratios()[figure]);
@@ -285,7 +308,9 @@ fn measured(cells: &[Cell], waits: &[Waits], processes: bool) -> Measured {
         // Of ratios, the geometric mean counts: half and twice as long cancel out.
         let mean = (ratios().map(f64::ln).sum::<f64>() / count).exp();
         let near = ratios().filter(|ratio| *ratio <= NEAR).count() as f64 / count;
-        bars.push(Bar::value(format!("{name}_to_best_other"), mean, "ratio").at_most(NEAR));
+        let bar = Bar::value(format!("{name}_to_best_other"), mean, "ratio");
+        bars.push(if is_whole { bar.at_most(NEAR) } else { bar });
+        bars.push(Bar::value(format!("{name}_worst"), ratios().fold(0.0, f64::max), "ratio"));
         bars.push(Bar::value(format!("{name}_near_best"), near, "of cells"));
     }
     // A policy can be the best in one figure at the cost of the others.
@@ -296,6 +321,8 @@ fn measured(cells: &[Cell], waits: &[Waits], processes: bool) -> Measured {
     let others = everywhere.map(|name| near_all(&|waits| waits.others_s[name]));
     let best_other = others.fold(0.0, f64::max);
     bars.push(Bar::value("all_near_best", near_all(&|waits| waits.ours_s), "of cells").against(best_other));
+    let not_lost = waits.iter().filter(|waits| waits.ratios().iter().all(|ratio| *ratio <= LOST)).count();
+    bars.push(Bar::value("all_within_15_percent", not_lost as f64 / waits.len() as f64, "of cells"));
     let cells: Vec<_> = cells
         .iter()
         .zip(waits)

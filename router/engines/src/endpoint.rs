@@ -1,6 +1,7 @@
 //! An endpoint: an engine as the router sees it, with its address, its connections and its health.
 
 mod answers;
+mod fetch_speed;
 mod health;
 mod kept;
 mod limits;
@@ -27,6 +28,7 @@ use weft_service::log_limit::OnceAMinute;
 use weft_types::{EndpointId, IndexKey};
 
 pub use self::answers::Answers;
+pub use self::fetch_speed::FetchSpeed;
 use self::health::Health;
 pub use self::health::{Change, Probe, Sleep, State};
 pub use self::kept::KeptShare;
@@ -95,6 +97,8 @@ pub struct Endpoint {
     has_listed: AtomicBool,
     /// What it has room for.
     pub limits: Limits,
+    /// How fast its node fetches from others.
+    pub fetch_speed: FetchSpeed,
     /// Notified at each probe that the endpoint leaves unanswered while it hangs, and while it sleeps.
     silent: Notify,
     /// How many answers it gave, by status.
@@ -179,6 +183,7 @@ impl Endpoint {
             program: Mutex::default(),
             has_listed: AtomicBool::new(false),
             limits: Limits::default(),
+            fetch_speed: FetchSpeed::default(),
             silent: Notify::new(),
             answers: Answers::default(),
             errors: OnceAMinute::default(),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use weft_types::{EndpointId, NodeId};
 
-use crate::Beginning;
+use crate::{Beginning, EngineEstimate, ScoringContext, Terms};
 
 /// Leading tokens of the prompt that an endpoint can get without computing them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
@@ -21,7 +21,8 @@ pub struct Overlap {
 impl Overlap {
     /// Tokens of which there will be one more copy if the endpoint gets the request, whether it fetches or computes
     /// them: another node has them, and its own has not.
-    pub(crate) fn copied_tokens(&self) -> u32 {
+    #[must_use]
+    pub fn copied_tokens(&self) -> u32 {
         self.peer_tokens.saturating_sub(self.local_tokens.max(self.device_tokens))
     }
 }
@@ -40,7 +41,7 @@ pub struct Ask {
 }
 
 /// An endpoint that serves the model.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct Candidate<'a> {
     /// Name of the endpoint.
     pub endpoint: EndpointId,
@@ -63,8 +64,8 @@ pub struct Candidate<'a> {
     pub memory_tokens: u64,
     /// Requests that the endpoint runs at most at the same time; `None` if that is unknown.
     pub places: Option<u32>,
-    /// Most requests that its gauges have shown to run at the same time; 0 if these were never read.
-    pub most_running: u32,
+    /// Speed at which its node has lately fetched from peers, in tokens a second; `None` if the node has not told that.
+    pub peer_tokens_per_second: Option<f64>,
     /// Capacity of the node's tiers in tokens; 0 if it has none, or if it is unknown.
     pub tier_tokens: u64,
     /// Leading tokens in the tiers of each node that has any, under this endpoint's model key; sorted by node.
@@ -89,50 +90,6 @@ impl Source {
     pub const ALL: [Self; 3] = [Self::Nothing, Self::Local, Self::Peer];
 }
 
-/// Terms of an endpoint's cost, with its cheapest source.
-#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize)]
-pub struct Terms {
-    /// The source that costs least.
-    pub source: Source,
-    /// Tokens that are loaded from the node's tiers.
-    pub local_tokens: u32,
-    /// Tokens that are fetched from a peer.
-    pub peer_tokens: u32,
-    /// Tokens that are computed. At least 1: an engine always computes the last token, whatever it has cached.
-    pub computed_tokens: u32,
-    /// Seconds until the prefills that were routed there earlier are done, and until there is room for the request.
-    pub wait_seconds: f64,
-    /// Seconds of these until there is room: a place among the running requests, and KV memory.
-    pub room_seconds: f64,
-    /// Seconds until the loads are done, including the queues of both links.
-    pub fetch_seconds: f64,
-    /// Seconds to load the adapter, times the likelihood that it has to be loaded.
-    pub adapter_seconds: f64,
-    /// Seconds of the request's own prefill, including loading its adapter.
-    pub prefill_seconds: f64,
-    /// Cost of the time to the first token: [`Terms::ttft_seconds`], with its weight.
-    pub first_seconds: f64,
-    /// Seconds from the first token to the last, if the answer gets as long as recent ones.
-    pub answer_seconds: f64,
-    /// Seconds by which the request delays others there, added up.
-    pub others_seconds: f64,
-    /// Cost of the request's waiting for room, and of what it evicts.
-    pub full_seconds: f64,
-    /// Part of the cost that later requests with the same prefix bear: they need not compute it there, and fewer of them
-    /// run side by side.
-    pub shared_seconds: f64,
-    /// Total cost: as defined in the crate's documentation, with [`Considered::avoided_seconds`].
-    pub cost_seconds: f64,
-}
-
-impl Terms {
-    /// Predicted time to first token.
-    #[must_use]
-    pub fn ttft_seconds(&self) -> f64 {
-        self.wait_seconds.max(self.fetch_seconds) + self.prefill_seconds
-    }
-}
-
 /// State of one endpoint at the time of a decision.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Considered {
@@ -146,7 +103,9 @@ pub struct Considered {
     pub overlap: Overlap,
     /// The node that a fetch would come from.
     pub peer: Option<NodeId>,
-    /// Its cost.
+    /// What the router knew of its engine.
+    pub estimate: EngineEstimate,
+    /// Its predicted times, and its cost.
     pub terms: Terms,
 }
 
@@ -157,19 +116,14 @@ pub struct Decision {
     pub picked: usize,
     /// All usable endpoints, in the order of the candidates.
     pub considered: Vec<Considered>,
-    /// Requests that each second of prefill at the picked endpoint delays, apart from those that will come later.
-    pub beta: f64,
+    /// What was expected of the request at all endpoints.
+    pub context: ScoringContext,
     /// Identifies the request to the [`Fleet`](crate::Fleet) when its first token comes, and when it ends.
     #[serde(skip)]
     pub ticket: Ticket,
 }
 
 impl Decision {
-    pub(crate) fn new(picked: usize, considered: Vec<Considered>, ticket: Ticket) -> Self {
-        let beta = f64::from(considered[picked].in_flight) + 1.0;
-        Self { picked, considered, beta, ticket }
-    }
-
     /// The endpoint that was picked.
     #[must_use]
     pub fn endpoint(&self) -> &EndpointId {

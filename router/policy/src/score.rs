@@ -1,436 +1,364 @@
-//! The cost of one endpoint.
+//! The cost of a request at one engine: a pure function of the request, the engine's record and the weights.
+//!
+//! Times are predicted first. Costs are these times, weighted by how many people wait for them:
+//!
+//! ```text
+//! compute = computed tokens · (1 + context / 32,768) / prefill rate + time to load the adapter
+//! TTFT    = max(next step + queue + room, fetch) + TPOT + compute
+//! decode  = output tokens · (TPOT + prompt tokens · TPOT per context token)
+//!
+//! cost    = w · TTFT                                     ttft      w = 8 + least decode / least TTFT, at most 108
+//!         + decode                                       decode
+//!         + (in flight + 1) · compute                    stall     running responses pause for the prefill,
+//!           + in flight · its own part of decode                   and each step reads the prompt
+//!         + 16 · queued prompts · compute                queue     a queue that has formed grows
+//!         + (64 · min(1, KV demand)⁴ + 2) · compute      eviction  new tokens evict contexts that are still needed;
+//!                                                                  no 2 for unused memory, or the session's engine
+//!         + 256 · least batch usage² · compute           limit     a prefill keeps the batch full for longer,
+//!           + w · batch limit risk · decode                        and a limit may be unknown
+//!         + copy pressure · time for the copied tokens   copies    a session that moves takes room at two nodes
+//!         - f / (f + 1) · the prefix's part of the above shared    f later requests need not compute it there
+//! ```
+//! Of what is not in device memory, the engine computes, loads from its node or fetches from a peer whatever costs least.
 
-use crate::rate::{Rate, Rates};
-use crate::step::Step;
-use crate::{Overlap, Priors, Source, Terms};
+use serde::Serialize;
 
-/// What is expected of a request, whichever endpoint it goes to.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Outlook {
-    /// Tokens of the prompt.
-    pub(crate) tokens: u32,
-    /// Expected tokens of the answer.
-    pub(crate) length: f64,
-    /// Least time for the answer, divided by the least time for its first token; at most [`Outlook::HASTE_MAX`].
-    pub(crate) haste: f64,
-    /// Leading tokens that the prompt has in common with a request in flight, at any endpoint.
-    pub(crate) prefix_tokens: u32,
-    /// Later requests with that prefix that an endpoint can expect.
-    pub(crate) followers: f64,
-    /// Answers that later requests with that prefix need not run beside, if an idle endpoint gets it, too.
-    pub(crate) spared: f64,
-    /// Mean over the endpoints of their requests, times their [`Standing::slowness`].
-    pub(crate) usual_load: f64,
-    /// Least [`Crowding::places_taken`] at any endpoint, and at most 1.
-    pub(crate) places_taken: f64,
-    /// Share of their time in which the endpoints compute contexts that were evicted soon after their last use.
-    pub(crate) wasted: f64,
-    /// Seconds that all wait for each token of [work](Priors::work), because the answers that it delays run beside later ones.
-    pub(crate) knock_on: f64,
+use crate::{EngineEstimate, Overlap, Priors, Source};
+
+/// How much each term counts. `weft bench fleet --without TERM` shows what it earns.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Weights {
+    /// A second until the first token, when nobody can read yet, counts as so many of decoding.
+    pub ttft: f64,
+    /// Most that is added to the weight of TTFT beside long responses. So a TTFT that is 10 % longer costs about as much as
+    /// a decode time that is 10 % longer, and a chat does not leave its context for a slightly faster decode.
+    pub ttft_extra_max: f64,
+    /// The request's own decode time.
+    pub decode: f64,
+    /// The time by which it delays the running responses.
+    pub stall: f64,
+    /// For each queued prompt, two more are likely to queue behind this one, and their TTFT counts eight times.
+    pub queue: f64,
+    /// A second of prefill into a KV memory that is full.
+    pub eviction: f64,
+    /// A second of prefill that evicts only what no request uses: enough to prefer memory that was never used.
+    pub cache_eviction: f64,
+    /// A second of prefill while all batches are full: no response there ends meanwhile, and all queued requests wait.
+    pub full_batch: f64,
+    /// An expected wait at an unknown batch limit, relative to a wait that is sure.
+    pub unknown_limit: f64,
+    /// Tokens that are copied to a second node.
+    pub copies: f64,
+    /// The discount for a prefix that later requests will have, too.
+    pub shared: f64,
 }
 
-/// What determines the cost of a request at an endpoint, apart from the request itself.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Standing {
+impl Weights {
+    /// The weights of a router.
+    pub const DEFAULT: Self = Self {
+        ttft: 8.0,
+        ttft_extra_max: 100.0,
+        decode: 1.0,
+        stall: 1.0,
+        queue: 16.0,
+        eviction: 64.0,
+        cache_eviction: 2.0,
+        full_batch: 256.0,
+        unknown_limit: 1.0,
+        copies: 1.0,
+        shared: 1.0,
+    };
+
+    /// The default weights without each term, by its name. Without `ttft`, its seconds count like those of decoding.
+    pub const WITHOUT: [(&'static str, Self); 8] = [
+        ("ttft", Self { ttft: 1.0, ttft_extra_max: 0.0, ..Self::DEFAULT }),
+        ("decode", Self { decode: 0.0, ..Self::DEFAULT }),
+        ("stall", Self { stall: 0.0, ..Self::DEFAULT }),
+        ("queue", Self { queue: 0.0, ..Self::DEFAULT }),
+        ("eviction", Self { eviction: 0.0, cache_eviction: 0.0, ..Self::DEFAULT }),
+        ("limit", Self { full_batch: 0.0, unknown_limit: 0.0, ..Self::DEFAULT }),
+        ("copies", Self { copies: 0.0, ..Self::DEFAULT }),
+        ("shared", Self { shared: 0.0, ..Self::DEFAULT }),
+    ];
+}
+
+/// What is expected of a request, whichever engine it goes to.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize)]
+pub struct ScoringContext {
+    /// Tokens of the prompt.
+    pub prompt_tokens: u32,
+    /// Expected tokens of the response.
+    pub output_tokens: f64,
+    /// Weight of a second of TTFT: w in the formula.
+    pub ttft_weight: f64,
+    /// Leading tokens that the prompt has in common with a request in flight, at any engine.
+    pub prefix_tokens: u32,
+    /// Later requests with that prefix that an engine can expect: f in the formula.
+    pub followers: f64,
+    /// Queued prompts in a second of a queue, over all engines. Each queue counts by its time, so that one of a few long
+    /// prompts counts like one of many short ones.
+    pub queued_per_second: f64,
+    /// Least share of its batch limit that any engine would have taken with the request; at most 1, and 0 if one is unknown.
+    pub batch_usage: f64,
+}
+
+/// What one engine and its node have for a request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PrefixMatch {
     pub(crate) overlap: Overlap,
-    pub(crate) rates: Rates,
-    pub(crate) step: Step,
-    /// Factor by which that is longer than the common step of all endpoints.
-    pub(crate) slowness: f64,
-    /// Requests that the endpoint is answering.
-    pub(crate) in_flight: f64,
-    /// Those of them that have no first token yet, as many as there would be if prompts were equally long at all
-    /// endpoints. Who comes next cares for the time in a queue, not for the number of requests.
-    pub(crate) waiting: f64,
-    /// Tokens of context that run there.
-    pub(crate) context_tokens: f64,
-    /// Seconds until a request that is sent there now would have its turn, if there is room for it.
-    pub(crate) wait: f64,
-    pub(crate) crowding: Crowding,
-    /// The prompt fits into KV memory that has never been used, so it evicts nothing.
-    pub(crate) is_fresh: bool,
-    /// The last request of the same session went there.
-    pub(crate) is_near: bool,
     /// Leading tokens that the prompt has in common with a request there.
     pub(crate) shared_tokens: u32,
-    /// Tokens of a prefix that would take memory there, although it is in use elsewhere.
-    pub(crate) twice_tokens: f64,
-    /// Seconds for loading the request's adapter.
+    /// Tokens for which the prompt needs further KV memory, as the engine counts them.
+    pub(crate) added_kv_tokens: f64,
+    /// Whether the prompt takes the place of cached tokens. It does not count for a session's own engine, which may have
+    /// more of it than the router knows.
+    pub(crate) evicts: bool,
+    /// Seconds to load the request's adapter, times the likelihood that it has to be loaded.
     pub(crate) adapter_seconds: f64,
     /// Seconds until both links of the best fetch are free.
-    pub(crate) links: f64,
-    /// Weight of a token that is copied to the endpoint's node, relative to computing one.
-    pub(crate) copies: f64,
+    pub(crate) link_seconds: f64,
 }
 
-/// How full an endpoint would be with the request.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Crowding {
-    /// Tokens that need KV memory there, relative to those that fit.
-    pub(crate) fill: f64,
-    /// The part of that which the request adds.
-    pub(crate) added: f64,
-    /// Requests there, relative to its places; 0 if these are unknown.
-    pub(crate) places_taken: f64,
-    /// Share of what is cached, and not in use, that the requests ahead of it will have evicted by its turn.
-    pub(crate) evicts: f64,
-    /// Time until there is room for the request, relative to the duration of an answer.
-    pub(crate) answers: f64,
-    /// The same for a limit that may be unknown, or that answers may grow into, times the chance of that.
-    pub(crate) unseen_answers: f64,
-    /// The request may have to wait for room, for all that the router knows.
-    pub(crate) may_block: bool,
-    pub(crate) scarce: Scarce,
+/// The predictions for a request at one engine, with its cheapest source.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize)]
+pub struct Terms {
+    /// The source that costs least.
+    pub source: Source,
+    /// Tokens that are loaded from the node's tiers.
+    pub local_tokens: u32,
+    /// Tokens that are fetched from a peer.
+    pub peer_tokens: u32,
+    /// Tokens that are computed. At least 1: an engine always computes the last token, whatever it has cached.
+    pub computed_tokens: u32,
+    /// Share of the KV memory that is needed by the request's turn, with its own prompt; 0 if its size is unknown.
+    pub kv_demand: f64,
+    /// Seconds until the engine's next step, until the queued prompts are computed, and until there is room.
+    pub wait_seconds: f64,
+    /// Seconds of these until there is room: in the batch, and in KV memory.
+    pub room_seconds: f64,
+    /// Seconds until the loads are done, including the queues of both links.
+    pub fetch_seconds: f64,
+    /// Seconds to load the adapter, times the likelihood that it has to be loaded.
+    pub adapter_seconds: f64,
+    /// Seconds for the adapter and the computed tokens.
+    pub compute_seconds: f64,
+    /// Seconds of the request's own prefill: those, and a step.
+    pub prefill_seconds: f64,
+    /// Seconds from the first token to the last.
+    pub decode_seconds: f64,
+    /// The weighted terms.
+    pub costs: Costs,
+    /// Their sum, with [`Considered::avoided_seconds`](crate::Considered::avoided_seconds).
+    pub cost_seconds: f64,
 }
 
-/// What limits the requests that run at an endpoint.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Scarce {
-    #[default]
-    Nothing,
-    /// They take more of its places than of its memory, so it does not help to save memory.
-    Places,
-    /// They take most of its memory.
-    Memory,
+/// The terms of a cost, in weighted seconds: none of them is a predicted time.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize)]
+pub struct Costs {
+    /// The request's wait for its first token.
+    pub ttft: f64,
+    /// Its wait for the rest.
+    pub decode: f64,
+    /// What it adds to the responses that run there.
+    pub stall: f64,
+    /// What it adds to the TTFT of requests that will queue behind it.
+    pub queue: f64,
+    /// Contexts that its prefill evicts.
+    pub eviction: f64,
+    /// What it adds to the wait for full batches, and the risk of a batch limit that is not known yet.
+    pub limit: f64,
+    /// Room that copies of its blocks take in the node's tiers.
+    pub copies: f64,
+    /// The part of the cost that later requests with the same prefix bear; zero or negative.
+    pub shared: f64,
 }
 
-/// Weight of a second until the first token, when nobody can read yet, in that of a second until the last one. It
-/// includes that the last token comes later, too.
-const FIRST_TOKEN: f64 = 8.0;
-
-/// Requests that will wait behind a prompt, for each one that waits now: a queue that has formed is likely to grow.
-const BEHIND: f64 = 2.0;
-
-/// Requests that wait, beyond which a further one shares its step with them. Chosen in the simulator.
-const SHARING_STEPS: f64 = 4.0;
-
-/// Weight of a token that is computed while memory is full, relative to the time that it takes.
-const EVICTS: f64 = 64.0;
-
-/// The same while the fleet loses contexts, however little runs at the endpoint: the token evicts one that a session
-/// is going to need, and computing that again evicts the next.
-const EVICTS_CONTEXTS: f64 = 96.0;
-
-/// The same if nothing shows that what it evicts is needed: enough to prefer memory that has never been used. A session
-/// does not move for that: its endpoint may have more of it cached than the router knows.
-const EVICTS_ANY: f64 = 2.0;
-
-/// The same while all places of the fleet are taken: every answer at the endpoint keeps its place for that much longer,
-/// and all who wait for one anywhere wait longer.
-const KEEPS_PLACES: f64 = 256.0;
-
-/// [`Outlook::wasted`] from which that counts in full.
-const WASTED_MUCH: f64 = 0.125;
-
-impl Outlook {
-    /// Most that haste counts. First tokens that come at once must not make everything else irrelevant.
-    pub(crate) const HASTE_MAX: f64 = 100.0;
-}
-
-/// Terms of the cheapest source for this endpoint.
-pub(crate) fn score(outlook: &Outlook, standing: &Standing, priors: &Priors) -> Terms {
-    let [nothing, loads @ ..] = Source::ALL;
-    let cost = |source| cost(outlook, standing, source, priors);
-    let nothing = cost(nothing);
-    let overlap = &standing.overlap;
-    // At most endpoints there is nothing to load.
-    if overlap.local_tokens.max(overlap.peer_tokens) <= overlap.device_tokens {
-        return nothing;
+impl Terms {
+    /// Predicted time to first token.
+    #[must_use]
+    pub fn ttft_seconds(&self) -> f64 {
+        self.wait_seconds.max(self.fetch_seconds) + self.prefill_seconds
     }
-    let loads = loads.map(cost).into_iter();
-    loads.fold(nothing, |best, next| if next.cost_seconds < best.cost_seconds { next } else { best })
 }
 
-fn cost(outlook: &Outlook, standing: &Standing, source: Source, priors: &Priors) -> Terms {
-    let Outlook { tokens, length, haste, prefix_tokens, followers, spared, .. } = *outlook;
-    let Outlook { usual_load, places_taken, wasted, knock_on, .. } = *outlook;
-    let Standing { overlap, rates, step, in_flight, context_tokens, crowding, adapter_seconds, links, .. } = standing;
-    // The last token is always computed, even if it is cached.
-    let device = overlap.device_tokens.min(tokens.saturating_sub(1));
-    let local = overlap.local_tokens.clamp(device, tokens.max(device));
-    let peer = overlap.peer_tokens.clamp(local, tokens.max(local));
-    let (local_tokens, peer_tokens) = match source {
-        Source::Nothing => (0, 0),
-        Source::Local => (local - device, 0),
-        Source::Peer => (local - device, peer - local),
-    };
-    let load = |tokens, queue: f64, rate: &Rate| match tokens {
-        0 => 0.0,
-        tokens => queue + priors.load_start_ms / 1e3 + rate.seconds_for(tokens),
-    };
-    let cached = device + local_tokens + peer_tokens;
-    let computed_tokens = tokens.saturating_sub(cached).max(1);
-    // The two loads use different links, so they run at the same time.
-    let fetch_seconds = load(local_tokens, 0.0, &rates.local).max(load(peer_tokens, *links, &rates.peer));
-    let work = priors.work(tokens, computed_tokens);
-    let computing_seconds = rates.prefill.seconds_for(work);
-    // The prompt is computed in a step, which takes its time in any case.
-    let prefill_seconds = step.seconds(*context_tokens) + adapter_seconds + computing_seconds;
-    let room_seconds = crowding.answers * length * step.seconds(*context_tokens);
-    let wait_seconds = standing.wait + room_seconds;
+impl Costs {
+    fn sum(&self) -> f64 {
+        self.ttft + self.decode + self.stall + self.queue + self.eviction + self.limit + self.copies + self.shared
+    }
+}
 
-    let answer_seconds = length * step.seconds(context_tokens + f64::from(tokens));
-    // By the requests that are there now, long prompts would gather where few run, and make those answers slow.
-    let beside = (usual_load / standing.slowness).min(2.0 * in_flight);
-    // One more request is counted for those that come while the prompt is computed.
-    let delayed = beside + 1.0 + BEHIND * FIRST_TOKEN * standing.waiting;
-    let stepping = in_flight + 1.0 + BEHIND * FIRST_TOKEN * standing.waiting.min(SHARING_STEPS);
-    let delaying_seconds = delayed * (adapter_seconds + computing_seconds) + stepping * step.seconds(*context_tokens);
-    // Steps take longer for all others, because they read its context, too.
-    let reading_seconds = in_flight * length * step.each * f64::from(tokens);
-    let others_seconds = delaying_seconds + knock_on * f64::from(work) + reading_seconds;
-    // Engines begin requests in order, so those behind it wait for room, too.
-    let behind_seconds = BEHIND * haste * room_seconds;
-    let first_weight = FIRST_TOKEN + haste;
-    let unseen_seconds = crowding.unseen_answers * length * step.seconds(*context_tokens);
-    let losing = (wasted / WASTED_MUCH).min(1.0);
-    let evicts_any = if standing.is_near { 0.0 } else { EVICTS_ANY };
-    let evicts_cache = if standing.is_fresh { 0.0 } else { (EVICTS_CONTEXTS * losing).max(evicts_any) };
-    let takes_room = (EVICTS * crowding.fill.min(1.0).powi(4)).max(KEEPS_PLACES * places_taken.powi(2));
-    let evicts_seconds = (evicts_cache + takes_room) * computing_seconds;
-    // Of the memory that the request adds, this much is for a prefix that is in use elsewhere.
-    let added_tokens = tokens.saturating_sub(standing.shared_tokens).max(1);
-    let twice = crowding.added * standing.twice_tokens / f64::from(added_tokens);
-    let shortage = match crowding.scarce {
-        Scarce::Places => 0.0,
-        Scarce::Nothing | Scarce::Memory => (crowding.fill - crowding.added).min(1.0).powi(4),
+impl ScoringContext {
+    /// The context of a request at these engines. `followers`: requests that the whole fleet can expect with a prefix of
+    /// so many tokens.
+    pub(crate) fn new<'e>(
+        prompt_tokens: u32,
+        output_tokens: f64,
+        engines: impl Iterator<Item = (&'e EngineEstimate, &'e PrefixMatch)> + Clone,
+        followers: impl FnOnce(u32) -> f64,
+        weights: &Weights,
+    ) -> Self {
+        let mut least_ttft = f64::INFINITY;
+        let mut least_tpot = f64::INFINITY;
+        let mut prefix_tokens = 0;
+        let mut queued = 0.0;
+        let mut queue_seconds = 0.0;
+        let mut batch_usage: f64 = 1.0;
+        for (engine, prefix) in engines.clone() {
+            let uncached = f64::from(prompt_tokens.saturating_sub(prefix.overlap.device_tokens));
+            let wait = engine.queue_seconds + Room::of(engine, prefix, output_tokens).seconds;
+            least_ttft = least_ttft.min(wait + engine.tpot_seconds + uncached / engine.prefill_tokens_per_second);
+            least_tpot = least_tpot.min(engine.tpot_seconds);
+            prefix_tokens = prefix_tokens.max(prefix.shared_tokens);
+            queued += f64::from(engine.queued);
+            queue_seconds += engine.queue_seconds;
+            let usage = |limit| (f64::from(engine.in_flight()) + 1.0) / f64::from(limit);
+            batch_usage = batch_usage.min(engine.batch_limit.map_or(0.0, usage));
+        }
+        // Idle engines do not count: if all have to compute the prefix, the sooner the better.
+        let busy = engines.filter(|(engine, _)| engine.in_flight() > 0);
+        let holders = busy.clone().filter(|(_, prefix)| prefix.shared_tokens == prefix_tokens).count() as f64;
+        let busy = busy.count().max(1) as f64;
+        // A system prompt is in use wherever anything runs. A document is at a few engines, and should stay there.
+        let spread = (holders / busy).powi(3);
+        Self {
+            prompt_tokens,
+            output_tokens,
+            ttft_weight: weights.ttft + (output_tokens * least_tpot / least_ttft.max(1e-3)).min(weights.ttft_extra_max),
+            prefix_tokens,
+            followers: spread * followers(prefix_tokens) / busy,
+            queued_per_second: if queue_seconds > 0.0 { queued / queue_seconds } else { 0.0 },
+            batch_usage,
+        }
+    }
+}
+
+/// How full an engine would be with a request.
+#[derive(Clone, Copy)]
+struct Room {
+    /// As in [`Terms`].
+    kv_demand: f64,
+    /// Time until enough responses have ended for the request to run.
+    seconds: f64,
+}
+
+impl Room {
+    fn of(engine: &EngineEstimate, prefix: &PrefixMatch, output_tokens: f64) -> Self {
+        let capacity = engine.kv_capacity_tokens.unwrap_or(f64::INFINITY);
+        let tokens = engine.kv_tokens + prefix.added_kv_tokens;
+        let running = f64::from(engine.running.max(1));
+        let ahead = f64::from(engine.in_flight().max(1));
+        let freed_by_each = engine.kv_tokens_per_request.unwrap_or(prefix.added_kv_tokens) + output_tokens;
+        let for_the_batch =
+            engine.batch_limit.map_or(0.0, |limit| f64::from(engine.in_flight()) + 1.0 - f64::from(limit));
+        let ends = for_the_batch.max((tokens - capacity) / freed_by_each.max(1.0)).max(0.0);
+        // The queued responses grow to their whole length before the request has its turn.
+        let kv_demand = (tokens + (ahead - running) * output_tokens) / capacity;
+        let responses = (ends / running.max(ahead - ends)).max(kv_demand - 1.0);
+        Self { kv_demand, seconds: responses * output_tokens * engine.tpot_seconds }
+    }
+}
+
+/// The terms of the cheapest source for this engine.
+pub(crate) fn score(
+    request: &ScoringContext,
+    engine: &EngineEstimate,
+    prefix: &PrefixMatch,
+    weights: &Weights,
+    priors: &Priors,
+) -> Terms {
+    let room = Room::of(engine, prefix, request.output_tokens);
+    let with = |source| {
+        let terms = predict(request, engine, prefix, room, source, priors);
+        let costs = weigh(request, engine, prefix, &terms, weights, priors);
+        Terms { costs, cost_seconds: costs.sum(), ..terms }
     };
-    let twice_seconds = BEHIND * FIRST_TOKEN * first_weight * shortage * twice * answer_seconds;
-    let full_seconds =
-        behind_seconds + (first_weight + BEHIND * haste) * unseen_seconds + evicts_seconds + twice_seconds;
-    // Where memory is short, the prefix may be gone before its followers come.
-    let followers = followers * (1.0 - crowding.fill).max(0.0).powi(3);
-    let prefix_work = priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached));
-    let spared_seconds = if *in_flight == 0.0 { spared * length * step.each * f64::from(prefix_tokens) } else { 0.0 };
-    let prefix_cost =
-        (first_weight + delayed) * rates.prefill.seconds_for(prefix_work) + knock_on * f64::from(prefix_work);
-    let shared_seconds = followers / (followers + 1.0) * prefix_cost + spared_seconds;
-    let copies_seconds = standing.copies * rates.prefill.seconds_for(overlap.copied_tokens());
-    let first_seconds = first_weight * (wait_seconds.max(fetch_seconds) + prefill_seconds);
+    let [nothing, loads @ ..] = Source::ALL;
+    let Overlap { device_tokens, local_tokens, peer_tokens } = prefix.overlap;
+    // At most engines there is nothing to load.
+    if local_tokens.max(peer_tokens) <= device_tokens {
+        return with(nothing);
+    }
+    let loads = loads.into_iter().map(with);
+    loads.fold(with(nothing), |best, next| if next.cost_seconds < best.cost_seconds { next } else { best })
+}
+
+fn predict(
+    request: &ScoringContext,
+    engine: &EngineEstimate,
+    prefix: &PrefixMatch,
+    room: Room,
+    source: Source,
+    priors: &Priors,
+) -> Terms {
+    let tokens = request.prompt_tokens;
+    // The last token is always computed, even if it is cached.
+    let device = prefix.overlap.device_tokens.min(tokens.saturating_sub(1));
+    let local = prefix.overlap.local_tokens.clamp(device, tokens.max(device));
+    let peer = prefix.overlap.peer_tokens.clamp(local, tokens.max(local));
+    let local_tokens = if source == Source::Nothing { 0 } else { local - device };
+    let peer_tokens = if source == Source::Peer { peer - local } else { 0 };
+    let computed_tokens = tokens.saturating_sub(device + local_tokens + peer_tokens).max(1);
+    let load = |tokens: u32, queue_seconds: f64, tokens_per_second: f64| match tokens {
+        0 => 0.0,
+        tokens => queue_seconds + priors.load_start_ms / 1e3 + f64::from(tokens) / tokens_per_second,
+    };
+    let local_seconds = load(local_tokens, 0.0, engine.local_tokens_per_second);
+    let peer_seconds = load(peer_tokens, prefix.link_seconds, engine.peer_tokens_per_second);
+    let work = f64::from(priors.work(tokens, computed_tokens));
+    let compute_seconds = prefix.adapter_seconds + work / engine.prefill_tokens_per_second;
+    let tpot_seconds = engine.tpot_seconds + f64::from(tokens) * engine.tpot_seconds_per_context_token;
     Terms {
         source,
         local_tokens,
         peer_tokens,
         computed_tokens,
-        wait_seconds,
-        room_seconds,
-        fetch_seconds,
-        adapter_seconds: *adapter_seconds,
-        prefill_seconds,
-        first_seconds,
-        answer_seconds,
-        others_seconds,
-        full_seconds,
-        shared_seconds,
-        cost_seconds: first_seconds + answer_seconds + others_seconds + full_seconds - shared_seconds + copies_seconds,
+        kv_demand: room.kv_demand,
+        wait_seconds: engine.next_step_seconds + engine.queue_seconds + room.seconds,
+        room_seconds: room.seconds,
+        // The two loads use different links, so they run at the same time.
+        fetch_seconds: local_seconds.max(peer_seconds),
+        adapter_seconds: prefix.adapter_seconds,
+        compute_seconds,
+        prefill_seconds: engine.tpot_seconds + compute_seconds,
+        decode_seconds: request.output_tokens * tpot_seconds,
+        ..Terms::default()
+    }
+}
+
+fn weigh(
+    request: &ScoringContext,
+    engine: &EngineEstimate,
+    prefix: &PrefixMatch,
+    terms: &Terms,
+    weights: &Weights,
+    priors: &Priors,
+) -> Costs {
+    let ScoringContext { prompt_tokens, output_tokens, ttft_weight, prefix_tokens, followers, .. } = *request;
+    let in_flight = f64::from(engine.in_flight());
+    let seconds_for = |work: u32| f64::from(work) / engine.prefill_tokens_per_second;
+    // One more request is counted for those that come while the prompt is computed.
+    let stalled = weights.stall * (in_flight + 1.0);
+    let queued = weights.queue * request.queued_per_second * engine.queue_seconds;
+    let reading_seconds = output_tokens * f64::from(prompt_tokens) * engine.tpot_seconds_per_context_token;
+    let cached = prompt_tokens.saturating_sub(terms.computed_tokens);
+    let prefix_seconds = seconds_for(priors.work(prefix_tokens, prefix_tokens.saturating_sub(cached)));
+    // Once the memory is full, each new token evicts one, however many wait. If the demand counted beyond that, sessions
+    // would move between overloaded engines.
+    let cache_eviction = if prefix.evicts { weights.cache_eviction } else { 0.0 };
+    let eviction = weights.eviction * terms.kv_demand.min(1.0).powi(4) + cache_eviction;
+    Costs {
+        ttft: ttft_weight * terms.ttft_seconds(),
+        decode: weights.decode * terms.decode_seconds,
+        stall: stalled * terms.compute_seconds + weights.stall * in_flight * reading_seconds,
+        queue: queued * terms.compute_seconds,
+        eviction: eviction * terms.compute_seconds,
+        limit: weights.full_batch * request.batch_usage.powi(2) * terms.compute_seconds
+            + weights.unknown_limit * ttft_weight * engine.batch_limit_risk * terms.decode_seconds,
+        copies: weights.copies * engine.copy_pressure * seconds_for(prefix.overlap.copied_tokens()),
+        shared: 0.0
+            - weights.shared * followers / (followers + 1.0) * (ttft_weight + stalled + queued) * prefix_seconds,
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Prefill at 1,000 tokens per second, loads from the node at 10,000 and from a peer at 2,000. An idle endpoint whose
-    /// steps take no time.
-    fn standing(overlap: Overlap, wait: f64) -> Standing {
-        let rates = Rates { prefill: Rate::prior(1e3), local: Rate::prior(1e4), peer: Rate::prior(2e3) };
-        Standing {
-            overlap,
-            rates,
-            step: Step::of(0.0, 0.0),
-            slowness: 1.0,
-            in_flight: 0.0,
-            waiting: 0.0,
-            context_tokens: 0.0,
-            wait,
-            crowding: Crowding::default(),
-            is_fresh: true,
-            is_near: false,
-            shared_tokens: 0,
-            twice_tokens: 0.0,
-            adapter_seconds: 0.0,
-            links: 0.0,
-            copies: 0.0,
-        }
-    }
-
-    const OUTLOOK: Outlook = Outlook {
-        tokens: 4_000,
-        length: 100.0,
-        haste: 20.0,
-        prefix_tokens: 0,
-        followers: 0.0,
-        spared: 0.0,
-        usual_load: 0.0,
-        places_taken: 0.0,
-        wasted: 0.0,
-        knock_on: 0.0,
-    };
-
-    /// Loads begin at once, and all tokens of a prompt take equally long.
-    fn priors() -> Priors {
-        Priors { load_start_ms: 0.0, attention_tokens: f64::INFINITY, ..Priors::default() }
-    }
-
-    fn terms(standing: &Standing) -> Terms {
-        score(&OUTLOOK, standing, &priors())
-    }
-
-    #[test]
-    fn a_cold_prompt_is_computed() {
-        let terms = terms(&standing(Overlap::default(), 0.5));
-        assert_eq!((terms.source, terms.computed_tokens), (Source::Nothing, 4_000));
-        assert_eq!((terms.ttft_seconds(), terms.others_seconds), (0.5 + 4.0, 4.0));
-        assert_eq!(terms.cost_seconds, (8.0 + 20.0) * 4.5 + 4.0);
-    }
-
-    #[test]
-    fn a_prefix_is_loaded_from_where_it_comes_fastest() {
-        let overlap = Overlap { device_tokens: 1_000, local_tokens: 2_000, peer_tokens: 3_000 };
-        let terms = terms(&standing(overlap, 0.0));
-        assert_eq!((terms.source, terms.local_tokens, terms.peer_tokens), (Source::Peer, 1_000, 1_000));
-        assert_eq!(terms.fetch_seconds, 0.5, "the node and the peer send at the same time");
-        assert_eq!(terms.ttft_seconds(), 0.5 + 1.0);
-    }
-
-    #[test]
-    fn a_fetch_slower_than_prefill_is_made_only_if_it_hides_or_spares_others() {
-        let overlap = Overlap { peer_tokens: 2_000, ..Overlap::default() };
-        let source = |wait, in_flight| {
-            let idle = standing(overlap, wait);
-            let rates = Rates { peer: Rate::prior(700.0), ..idle.rates };
-            score(&Outlook { usual_load: in_flight, ..OUTLOOK }, &Standing { rates, in_flight, ..idle }, &priors())
-                .source
-        };
-        assert_eq!(source(0.0, 0.0), Source::Nothing);
-        assert_eq!(source(3.0, 0.0), Source::Peer, "the queue hides it");
-        assert_eq!(source(0.0, 20.0), Source::Peer, "twenty requests would wait for this prefill");
-    }
-
-    #[test]
-    fn a_copy_costs_the_same_whether_it_is_fetched_or_computed() {
-        let overlap = Overlap { peer_tokens: 3_000, ..Overlap::default() };
-        let [none, more] = [0.0, 2.0].map(|copies| terms(&Standing { copies, ..standing(overlap, 0.0) }));
-        assert_eq!((none.source, more.source), (Source::Peer, Source::Peer));
-        assert_eq!(more.cost_seconds - none.cost_seconds, 6.0);
-    }
-
-    /// Steps of 50 ms without context, and of twice that with 100,000 tokens.
-    #[test]
-    fn an_answer_takes_longer_beside_others_and_delays_them() {
-        let step = Step::of(0.05, 5e-7);
-        let beside = |in_flight, context_tokens| {
-            let overlap = Overlap { device_tokens: 4_000, ..Overlap::default() };
-            let standing = Standing { step, in_flight, context_tokens, ..standing(overlap, 0.0) };
-            score(&Outlook { usual_load: in_flight, ..OUTLOOK }, &standing, &priors())
-        };
-        let alone = beside(0.0, 0.0);
-        let busy = beside(20.0, 96_000.0);
-        assert_eq!([alone, busy].map(|terms| (terms.answer_seconds * 1e3).round()), [5_200.0, 10_000.0]);
-        let delayed = busy.others_seconds - 21.0 * busy.prefill_seconds;
-        assert!((delayed - 20.0 * 100.0 * 4_000.0 * 5e-7).abs() < 1e-9, "each step reads its prompt: {busy:?}");
-    }
-
-    #[test]
-    fn a_prompt_costs_more_where_memory_is_short_unless_it_is_cached() {
-        let cost = |fill, device_tokens| {
-            let overlap = Overlap { device_tokens, ..Overlap::default() };
-            terms(&Standing { crowding: Crowding { fill, ..Crowding::default() }, ..standing(overlap, 0.0) })
-                .cost_seconds
-        };
-        assert!(cost(0.1, 0) / cost(0.0, 0) < 1.001, "there is room");
-        assert_eq!(cost(1.0, 0) - cost(0.0, 0), 64.0 * 4.0, "4 s of computing fill it");
-        assert_eq!(cost(1.0, 0), cost(1.5, 0));
-        assert!(cost(1.0, 3_999) < 1.0);
-    }
-
-    #[test]
-    fn a_prompt_costs_more_while_contexts_are_lost_unless_it_evicts_nothing() {
-        let full = |wasted, is_fresh| {
-            let standing = Standing { is_fresh, ..standing(Overlap::default(), 0.0) };
-            score(&Outlook { wasted, ..OUTLOOK }, &standing, &priors()).full_seconds
-        };
-        assert_eq!([0.0, 0.0625, 0.5].map(|wasted| full(wasted, false)), [2.0 * 4.0, 48.0 * 4.0, 96.0 * 4.0]);
-        assert_eq!(full(0.5, true), 0.0);
-    }
-
-    #[test]
-    fn a_cached_prefix_costs_the_memory_that_it_takes_if_it_is_in_use_only_elsewhere() {
-        let full = |fill, shared_tokens| {
-            let cached = standing(Overlap { device_tokens: 3_000, ..Overlap::default() }, 0.0);
-            let crowding = Crowding { fill, added: 0.1, ..Crowding::default() };
-            let step = Step::of(0.05, 0.0);
-            let twice_tokens = f64::from(3_000 - shared_tokens);
-            let standing = Standing { step, crowding, shared_tokens, twice_tokens, ..cached };
-            score(&Outlook { prefix_tokens: 3_000, ..OUTLOOK }, &standing, &priors()).full_seconds
-        };
-        let twice = |fill| (full(fill, 0) - full(fill, 3_000)).round();
-        assert_eq!(twice(1.1), 16.0 * 28.0 * 0.075 * 5.0, "7.5 % of the memory for 5 s");
-        assert_eq!(twice(0.1), 0.0, "nothing else runs there");
-    }
-
-    #[test]
-    fn a_prompt_delays_as_many_as_are_usual_for_the_speed_unless_far_fewer_run() {
-        let delayed = |slowness, in_flight| {
-            let standing = Standing { slowness, in_flight, ..standing(Overlap::default(), 0.0) };
-            score(&Outlook { usual_load: 20.0, ..OUTLOOK }, &standing, &priors()).others_seconds / 4.0 - 1.0
-        };
-        assert_eq!([30.0, 12.0, 3.0].map(|in_flight| delayed(1.0, in_flight)), [20.0, 20.0, 6.0]);
-        assert_eq!(delayed(2.0, 12.0), 10.0, "a slower endpoint usually has fewer");
-    }
-
-    #[test]
-    fn in_a_long_queue_a_prompt_adds_no_step() {
-        let for_steps = |waiting| {
-            let idle = Standing { waiting, ..standing(Overlap::default(), 0.0) };
-            (terms(&Standing { step: Step::of(1.0, 0.0), ..idle }).others_seconds - terms(&idle).others_seconds).round()
-        };
-        assert_eq!([0.0, 1.0, 4.0, 400.0].map(for_steps), [1.0, 17.0, 65.0, 65.0]);
-    }
-
-    #[test]
-    fn a_wait_for_room_costs_more_than_one_for_prompts() {
-        let idle = Standing { step: Step::of(0.05, 0.0), ..standing(Overlap::default(), 0.0) };
-        let for_prompts = terms(&Standing { wait: 2.5, ..idle });
-        let for_room = terms(&Standing { crowding: Crowding { answers: 0.5, ..Crowding::default() }, ..idle });
-        assert_eq!((for_room.room_seconds, for_room.ttft_seconds()), (2.5, for_prompts.ttft_seconds()));
-        assert!((for_room.cost_seconds - for_prompts.cost_seconds - 2.0 * 20.0 * 2.5).abs() < 1e-9);
-    }
-
-    #[test]
-    fn a_wait_that_may_come_counts_like_one_that_is_sure() {
-        let idle = Standing { step: Step::of(0.05, 0.0), ..standing(Overlap::default(), 0.0) };
-        let cost = |crowding| terms(&Standing { crowding, ..idle }).cost_seconds.round();
-        let roomy = Crowding::default();
-        assert_eq!(cost(Crowding { unseen_answers: 0.5, ..roomy }), cost(Crowding { answers: 0.5, ..roomy }));
-    }
-
-    #[test]
-    fn followers_share_the_cost_of_a_prefix_unless_memory_is_full() {
-        let terms = |followers, fill, device_tokens| {
-            let idle = standing(Overlap { device_tokens, ..Overlap::default() }, 0.0);
-            let standing = Standing { crowding: Crowding { fill, ..Crowding::default() }, ..idle };
-            score(&Outlook { prefix_tokens: 3_000, followers, ..OUTLOOK }, &standing, &priors())
-        };
-        let cached = terms(3.0, 0.0, 3_000).cost_seconds;
-        let [alone, one_of_four] = [0.0, 3.0].map(|followers| terms(followers, 0.0, 0));
-        assert_eq!(one_of_four.cost_seconds - cached, (alone.cost_seconds - cached) / 4.0);
-        assert_eq!(one_of_four.ttft_seconds(), 4.0, "the first token does not come any sooner");
-        assert_eq!(terms(3.0, 1.0, 0).shared_seconds, 0.0);
-    }
-
-    #[test]
-    fn tokens_take_longer_to_compute_behind_a_long_context() {
-        let seconds = |tokens: u32| {
-            let standing = standing(Overlap { device_tokens: tokens - 1_000, ..Overlap::default() }, 0.0);
-            score(&Outlook { tokens, ..OUTLOOK }, &standing, &Priors::default()).prefill_seconds
-        };
-        assert_eq!([seconds(1_000), seconds(32_768 + 500)], [1.015, 2.0]);
-    }
-
-    #[test]
-    fn the_last_token_is_always_computed() {
-        let terms = terms(&standing(Overlap { device_tokens: 4_000, local_tokens: 4_000, peer_tokens: 4_000 }, 0.0));
-        assert_eq!((terms.source, terms.computed_tokens), (Source::Nothing, 1));
-    }
-}
+mod tests;

@@ -15,11 +15,13 @@ mod files;
 mod item;
 mod outline;
 
+use std::borrow::Cow;
+
 pub use self::digest::Digest;
 use self::item::{Item, Kind};
 pub use self::outline::{MessageEnd, Outline};
 use crate::scan::Scan;
-use crate::walk::string::unescaped;
+use crate::walk::string::{after_first_line, unescaped};
 use crate::walk::{Step, Walk};
 
 /// English text has about 4 bytes a token. The size of all that is not text is given in such bytes.
@@ -57,6 +59,10 @@ pub enum CacheMark<'a> {
 pub trait Visitor {
     /// What follows is said in another role.
     fn role(&mut self, role: Role);
+    /// The text to pass for what is between a string's quotation marks. It has to be the same for all spellings.
+    fn decode(raw: &[u8]) -> Cow<'_, [u8]> {
+        unescaped(raw)
+    }
     /// Text in UTF-8, or a token id in 4 bytes.
     fn text(&mut self, text: &[u8]);
     /// Something that is not text.
@@ -106,7 +112,7 @@ impl<V: Visitor> Reader<'_, V> {
     /// Reads a text, a token id, a message, a part of one, or a list of any of these.
     fn content(&mut self, walk: &mut Walk<'_>, role: Role, depth: usize) -> Step<()> {
         match walk.peek() {
-            Some(b'"') => self.text(&unescaped(walk.string()?), role),
+            Some(b'"') => self.text(walk.string()?, role),
             Some(b'[' | b'{') if depth == DEPTH_MAX => self.digest(Digest::of_json(walk)?, role),
             Some(b'[') => _ = walk.array(|walk| self.content(walk, role, depth + 1))?,
             Some(b'{') => {
@@ -152,13 +158,19 @@ impl<V: Visitor> Reader<'_, V> {
     }
 
     fn inner(&mut self, value: Option<&[u8]>, role: Role, depth: usize) -> Step<()> {
-        value.map_or(Ok(()), |value| self.content(&mut Walk::new(value, 0), role, depth))
+        match value {
+            // Its end was found already.
+            Some([b'"', raw @ .., b'"']) => self.text(raw, role),
+            Some(value) => self.content(&mut Walk::new(value, 0), role, depth)?,
+            None => {}
+        }
+        Ok(())
     }
 
-    fn text(&mut self, mut text: &[u8], role: Role) {
-        if role == Role::System && text.starts_with(BILLING) {
-            text = memchr::memchr(b'\n', text).map_or(&[], |end| &text[end + 1..]);
-        }
+    /// `raw`: what is between a string's quotation marks.
+    fn text(&mut self, raw: &[u8], role: Role) {
+        let is_billed = role == Role::System && raw.starts_with(BILLING);
+        let text = &*V::decode(if is_billed { after_first_line(raw) } else { raw });
         if let Some(file) = files::in_text(text) {
             self.digest(file, role);
         } else if !text.is_empty() {

@@ -9,9 +9,13 @@
 //! without hints.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tracing::debug;
-use weft_types::{BlockHash, ContractId, NodeId, Owner, Prefetch, PrefetchRequest, by_label};
+use weft_engines::models::Served;
+use weft_types::{
+    AskFetchSpeed, BlockHash, ContractId, FetchSpeedRequest, NodeId, Owner, Prefetch, PrefetchRequest, by_label,
+};
 
 use crate::nodes::Nodes;
 
@@ -51,6 +55,25 @@ impl Hints {
     /// Sends hints to these nodes.
     pub fn new(nodes: Nodes, counts: HintCounts) -> Self {
         Self { nodes: Arc::new(nodes), counts }
+    }
+
+    /// An endpoint gets a request whose prefix is at another node: asks its node, after a while, how fast it fetches.
+    pub fn ask_fetch_speed(&self, served: &Served, now: Instant) {
+        /// By then, most fetches are over.
+        const AFTER: Duration = Duration::from_secs(2);
+        let (Some(node), Some(contract)) = (served.node.clone(), served.contract) else { return };
+        if !served.endpoint.fetch_speed.take_due(now) {
+            return;
+        }
+        let nodes = Arc::clone(&self.nodes);
+        let endpoint = Arc::clone(&served.endpoint);
+        tokio::spawn(async move {
+            tokio::time::sleep(AFTER).await;
+            let told = nodes.call::<AskFetchSpeed>(&node, &FetchSpeedRequest { contract }).await;
+            if let Some(tokens_per_second) = told.ok().and_then(|told| told.tokens_per_second) {
+                endpoint.fetch_speed.set(tokens_per_second);
+            }
+        });
     }
 
     /// Sends a hint to its node, without waiting for the answer.

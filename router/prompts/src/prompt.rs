@@ -242,7 +242,7 @@ impl Prompt {
                 reported: served.endpoint.is_reported(),
                 memory_tokens: served.endpoint.limits.memory_tokens(),
                 places: served.endpoint.limits.places(),
-                most_running: served.endpoint.limits.most_running(),
+                peer_tokens_per_second: served.endpoint.fetch_speed.get(),
                 tier_tokens: served.tier_tokens,
                 nodes: self.holdings(served).map_or(&[], Holdings::nodes),
             }

@@ -101,7 +101,7 @@ function candidates(attempt, at) {
       terms.source === "nothing" && overlap.device_tokens > 0 ? "device only" : terms.source,
       bar([["wait", terms.wait_seconds], ["peer", terms.fetch_seconds], ["device", terms.prefill_seconds]], most,
         `wait ${time(terms.wait_seconds)}, fetch ${time(terms.fetch_seconds)}, prefill ${time(terms.prefill_seconds)}`),
-      time(terms.cost_seconds),
+      terms.cost_seconds.toFixed(3),
     ],
   });
   const key = [["wait", "wait"], ["peer", "fetch"], ["device", "prefill"]].flatMap(([kind, name]) => [make("span", { class: `key ${kind}` }), name]);

@@ -73,9 +73,16 @@ function engines(endpoints, fabric) {
       make("strong", {}, name), state === "healthy" ? "" : make("span", { class: state === "paused" ? "" : "bad" }, ` ${state}`),
       make("p", { class: "faint" }, learnt ? `${count(learnt.in_flight)} in flight, ${count(learnt.waiting)} waiting` : "nothing sent yet"),
       make("p", { class: "faint" }, [blocks ? `${short(blocks)} blocks` : null,
-        learnt ? `${short(learnt.prefill_tokens_per_second)} tokens/s` : null].filter(Boolean).join(", ")));
+        learnt ? `${short(learnt.prefill_tokens_per_second)} tokens/s` : null].filter(Boolean).join(", ")),
+      ...(learnt ? [make("p", { class: "faint" }, record(learnt.estimate))] : []));
   };
   return make("div", { class: "endpoints" }, ...endpoints.map(engine));
+}
+
+function record({ running, batch_limit, kv_capacity_tokens, kv_usage, tpot_seconds }) {
+  const batch = `batch ${count(running)}${batch_limit === null ? "" : ` of ${count(batch_limit)}`}`;
+  const memory = kv_capacity_tokens === null ? null : `KV ${Math.round(100 * kv_usage)} %`;
+  return [batch, memory, `TPOT ${(1e3 * tpot_seconds).toFixed(1)} ms`].filter(Boolean).join(", ");
 }
 
 function memberCard(member) {

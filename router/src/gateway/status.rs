@@ -57,7 +57,7 @@ impl Gateway {
 
     /// Up to `most` endpoints as JSON, those with problems first, with what the policy has learnt about them.
     pub(crate) fn describe_endpoints(&self, most: usize) -> Vec<serde_json::Value> {
-        let learnt = self.fleet.lock().view();
+        let learnt = self.fleet.lock().view(Instant::now());
         let endpoint = |(state, endpoint): (State, Arc<Endpoint>)| {
             json!({
                 "name": endpoint.id,

@@ -1,15 +1,13 @@
 //! What routers ask each other over the fabric.
 
 use serde::{Deserialize, Serialize};
-use weft_policy::{ComingPrompt, Load, Pace, PauseEvent};
+use weft_policy::{ComingPrompt, Load, PauseEvent};
 use weft_types::{EndpointId, control_message, methods};
 
-// Method numbers 80 to 89 are for routers.
+// Method numbers 80 to 89 are for routers. Those of commit f29358a9 also call 81, and do without an answer.
 methods! {
     /// Like [`Loads`], without memory and work. For routers: all that the release of commit 88fda913 asks and answers.
     pub(super) InFlight = 80, "in_flight": InFlightRequest => InFlightResponse;
-    /// Tells how fast the answers come that a router relays. For routers. The release of commit 88fda913 refuses it.
-    pub(super) Paces = 81, "paces": PacesRequest => PacesResponse;
     /// Tells which sessions began to pause at a router, or went on there. For routers. The release of commit 88fda913
     /// refuses it.
     pub(super) PauseEvents = 82, "pauses": PausesRequest => PausesResponse;
@@ -64,15 +62,6 @@ impl From<InFlightResponse> for LoadsResponse {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct PacesRequest {}
-
-/// What a router has observed at each endpoint.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(super) struct PacesResponse {
-    pub(super) paces: Vec<(EndpointId, Pace)>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct PausesRequest {
     /// Number with which the last answer ended; at first 0.
     pub(super) after: u64,
@@ -104,8 +93,6 @@ control_message!(
     InFlightRequest,
     InFlightResponse,
     LoadsResponse,
-    PacesRequest,
-    PacesResponse,
     PausesRequest,
     PausesResponse,
     ComingRequest,

@@ -1,5 +1,5 @@
-//! What routers without metadata exchange at their admin ports: their requests in flight at each endpoint, the pace of
-//! the answers from there, and the prompts that they sent there. So each router finds what is cached, whichever of them a chat came to before.
+//! What routers without metadata exchange at their admin ports: their requests in flight at each endpoint, and the
+//! prompts that they sent there. So each router finds what is cached, whichever of them a chat came to before.
 //!
 //! No request waits for it. The alternative would be to pass each request on to the one router that knows its chat.
 //! That takes this one router, and something in the request to recognise the chat by, which completions do not have.
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use weft_engines::endpoint::Endpoint;
 use weft_engines::upstream::Upstream;
-use weft_policy::{Load, Pace};
+use weft_policy::Load;
 use weft_prompts::fingerprints::Fingerprints;
 use weft_prompts::history::Note;
 use weft_service::admin::{Content, Page};
@@ -34,9 +34,9 @@ struct Says {
     /// Its [`Gateway::number`].
     router: u64,
     loads: Vec<(Location, Load)>,
-    /// Older releases do not tell.
-    #[serde(default)]
-    paces: Vec<(Location, Pace)>,
+    /// Always empty. The release of commit f29358a9 has this field.
+    #[serde(skip_deserializing)]
+    paces: [(); 0],
     /// Notes of its history: number, endpoint, and the chunks that the endpoint was sent.
     sent: Vec<(u64, Location, Vec<u64>)>,
 }
@@ -52,20 +52,16 @@ pub(crate) fn page(gateway: &Arc<Gateway>) -> Page {
 }
 
 fn tell(gateway: &Gateway, last_note: u64) -> Says {
-    let (loads, paces) = {
-        let mut fleet = gateway.fleet.lock();
-        (fleet.loads(Instant::now()), fleet.paces(Instant::now()))
-    };
+    let loads = gateway.fleet.lock().loads(Instant::now());
     let models = gateway.models.load();
     let endpoints = models.endpoints();
     let location = |id: &EndpointId| Some(endpoints.get(id)?.location());
     let loads = loads.into_iter().filter_map(|(id, load)| Some((location(&id)?, load))).collect();
-    let paces = paces.into_iter().filter_map(|(id, pace)| Some((location(&id)?, pace))).collect();
     // An endpoint that was out since has another number, and is assumed to have lost what it was sent.
     let numbered: BTreeMap<_, _> = endpoints.values().map(|one| (one.number(), one)).collect();
     let located = |note: Note| Some((note.number, numbered.get(&note.endpoint)?.location(), note.chunks()));
     let sent = gateway.history.notes_after(last_note).into_iter().filter_map(located).collect();
-    Says { router: gateway.number, loads, paces, sent }
+    Says { router: gateway.number, loads, paces: [], sent }
 }
 
 /// Another router, at its admin port.
@@ -100,7 +96,7 @@ impl AdminLink {
         }
         let body = Limited::new(answer.into_body(), Self::BYTES_MAX).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
-        let Says { router, loads, paces, sent } = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+        let Says { router, loads, sent, .. } = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
         if router == self.gateway.number {
             return Ok(None);
         }
@@ -114,7 +110,6 @@ impl AdminLink {
         }
         let name = |location: &Location| Some(located.get(location)?.id.clone());
         let loads = loads.into_iter().filter_map(|(location, load)| Some((name(&location)?, load))).collect();
-        let paces = paces.into_iter().filter_map(|(location, pace)| Some((name(&location)?, pace))).collect();
-        Ok(Some(Told { loads, coming: None, paces: Some(paces), pauses: None }))
+        Ok(Some(Told { loads, coming: None, pauses: None }))
     }
 }

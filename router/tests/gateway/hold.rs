@@ -208,7 +208,7 @@ async fn a_new_prompt_waits_before_the_memory_is_full_if_contexts_are_lost() {
         let (engine, asked) = full.send_this(&context(token)).await.unwrap();
         full.queued[engine].push(asked);
     }
-    for _ in 0..3 {
+    for _ in 0..2 {
         let (_, asked) = full.send_this(&context(0)).await.unwrap();
         full.answered(asked).await;
     }

@@ -10,7 +10,16 @@ use std::fs;
 /// Subcommands, and the files with their configuration structs.
 const ROLES: &[(&str, &[&str])] = &[
     ("metadata", &["service/src/config.rs", "metadata/src/config.rs"]),
-    ("node", &["service/src/config.rs", "node/src/config.rs", "node/src/object/config.rs", "node/src/resp/config.rs"]),
+    (
+        "node",
+        &[
+            "service/src/config.rs",
+            "node/src/config.rs",
+            "node/src/object/config.rs",
+            "node/src/resp/config.rs",
+            "transport/rdma/src/config.rs",
+        ],
+    ),
     (
         "router",
         &[
@@ -24,7 +33,7 @@ const ROLES: &[(&str, &[&str])] = &[
             "router/engines/src/kv_events/config.rs",
             "router/engines/src/tls.rs",
             "router/src/traces/config.rs",
-            "router/policy/src/rate.rs",
+            "router/policy/src/estimate/rate.rs",
         ],
     ),
     ("engine-sim", &["lab/engine-sim/src/config.rs", "lab/engine-sim/src/speeds.rs"]),

@@ -1,9 +1,12 @@
 //! Formats a router's explanation of a request for people.
 
+mod decision;
+
 use std::fmt::Write;
 
 use serde_json::Value;
 
+use self::decision::{is_avoided, may_load_adapter};
 use crate::table::Table;
 
 /// Formats the explanation as lines and tables. Omits what the router left out.
@@ -36,7 +39,7 @@ pub(super) fn text(explained: &Value) -> String {
         let _ = writeln!(out, "{endpoint} prefilled the first {tokens} tokens in {}", seconds(&handed["seconds"]));
     }
     for attempt in explained["attempts"].as_array().into_iter().flatten() {
-        let _ = write!(out, "\n{}", table(attempt));
+        let _ = write!(out, "\n{}", decision::tables(attempt));
         if let Some(count) = attempt["left_out"].as_u64().filter(|count| *count > 0) {
             let _ = writeln!(out, "and {count} more with the same or a higher cost");
         }
@@ -98,66 +101,6 @@ fn session(session: &Value) -> String {
     out
 }
 
-fn table(attempt: &Value) -> Table {
-    let mut table = Table::new(&[
-        "",
-        "endpoint",
-        "in flight",
-        "device",
-        "host",
-        "disk",
-        "peer",
-        "source",
-        "computed",
-        "wait",
-        "fetch",
-        "prefill",
-        "first",
-        "answer",
-        "others",
-        "full",
-        "shared",
-        "cost",
-    ]);
-    let picked = std::iter::once(("picked", &attempt["picked"]));
-    let others = attempt["others"].as_array().into_iter().flatten().map(|other| ("", other));
-    for (mark, one) in picked.chain(others) {
-        let overlap = &one["overlap"];
-        let on_node = &one["on_node"];
-        let terms = &one["terms"];
-        let is_guessed = attempt["guessed"].as_array().is_some_and(|names| names.contains(&one["endpoint"]));
-        table.row([
-            mark.to_owned(),
-            word(&one["endpoint"]),
-            word(&one["in_flight"]),
-            word(&overlap["device_tokens"]) + if is_guessed { "?" } else { "" },
-            word(&on_node["host_tokens"]),
-            word(&on_node["disk_tokens"]),
-            word(&overlap["peer_tokens"]),
-            word(&terms["source"]),
-            word(&terms["computed_tokens"]),
-            seconds(&terms["wait_seconds"]),
-            seconds(&terms["fetch_seconds"]),
-            seconds(&terms["prefill_seconds"]) + if may_load_adapter(one) { "+" } else { "" },
-            seconds(&terms["first_seconds"]),
-            seconds(&terms["answer_seconds"]),
-            seconds(&terms["others_seconds"]),
-            seconds(&terms["full_seconds"]),
-            seconds(&terms["shared_seconds"]),
-            seconds(&terms["cost_seconds"]) + if is_avoided(one) { "!" } else { "" },
-        ]);
-    }
-    table
-}
-
-fn is_avoided(one: &Value) -> bool {
-    one["avoided_seconds"].as_f64().is_some_and(|seconds| seconds > 0.0)
-}
-
-fn may_load_adapter(one: &Value) -> bool {
-    one["terms"]["adapter_seconds"].as_f64().is_some_and(|seconds| seconds > 0.0)
-}
-
 fn word(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
@@ -188,14 +131,16 @@ mod tests {
                 "overlap": {"device_tokens": 64, "local_tokens": 128, "peer_tokens": 0},
                 "on_node": {"host_tokens": 96, "disk_tokens": 128},
                 "terms": {"source": "local", "computed_tokens": 172, "wait_seconds": 0.0, "fetch_seconds": 0.002,
-                          "adapter_seconds": 0.001, "prefill_seconds": 0.01, "first_seconds": 0.25, "cost_seconds": cost},
+                          "adapter_seconds": 0.001, "prefill_seconds": 0.01, "compute_seconds": 0.004, "kv_demand": 0.5,
+                          "costs": {"ttft": 0.25, "shared": -0.01}, "cost_seconds": cost},
+                "estimate": {"running": 2, "queued": 0, "batch_limit": 32, "kv_capacity_tokens": 1e5, "prefill_tokens_per_second": 9876.7},
             })
         };
         let explained = json!({
             "request": "0af3", "age_seconds": 61.2, "model": "m", "tenant": "acme",
             "prompt": {"tokens": 300, "counted": true}, "index_age_seconds": 0.1,
             "handed_over": {"endpoint": "e7", "tokens": 64, "seconds": 0.5},
-            "attempts": [{"picked": one("e2", 0.0123), "others": [one("e1", 0.5)], "left_out": 3, "failed": "refused", "guessed": ["e1"]}],
+            "attempts": [{"picked": one("e2", 0.0123), "others": [one("e1", 0.5)], "left_out": 3, "context": {"output_tokens": 199.6, "ttft_weight": 25.04}, "failed": "refused", "guessed": ["e1"]}],
             "predicted": {"ttft_seconds": 0.0123, "hit_tokens": 128},
             "happened": {"ttft_seconds": null, "hit_tokens": null, "outcome": "answered", "status": 400, "seconds": 0.2},
             "missed": [{"reason": "never-stored", "says": "nobody asked"}],
@@ -204,13 +149,17 @@ mod tests {
         for expected in [
             "request 0af3 of tenant acme, 61.2 s ago: m, 300 prompt tokens\n",
             "e7 prefilled the first 64 tokens in 500.0 ms\n",
-            "picked  e2                2      64    96   128     0  local ",
-            "12.3 ms\n        e1                2     64? ",
+            "expected: 200 output tokens; TTFT weight 25.0\n",
+            "picked   e2        2 of 32       0  50 %       9877 ",
+            "picked  e2            64    96   128     0  local ",
+            "        e1           64? ",
+            "4.0 ms+",
+            "picked  e2        0.250 ",
+            "-0.010   0.012\n",
             "?: estimated from earlier requests",
             "and 3 more",
-            "10.0 ms+  250.0 ms",
             "+: includes the time to load the adapter",
-            "500.0 ms!",
+            "0.500!",
             "!: was full or late",
             "it failed: refused",
             "actual                -            -",

@@ -1,64 +1,43 @@
 //! Rules that combine prefix and load with fixed weights.
 
+use super::guessed::{LruIndex, TtlIndex};
 use super::least;
-use crate::lru::LruList;
 use crate::{Choice, EngineView, Peer, Rule, Setup, View, Workload};
 
-/// Gateway API Inference Extension (llm-d) with its default profile. Weights: 3 for the prefix, by an approximate index
-/// of the cache's size; 2 for the queue; 2 for free KV memory.
+/// The scorers of llm-d and the Gateway API Inference Extension.
 #[derive(Debug)]
-pub(super) struct Gie {
-    /// For each replica, the blocks that were routed there last, up to the capacity of its cache.
-    routed: Vec<LruList>,
-    capacity: usize,
+pub(super) struct Llmd {
+    /// Weights of the prefix, the queue and free KV memory.
+    weights: [f64; 3],
+    /// `None`: the precise index, from KV events.
+    guessed: Option<LruIndex>,
 }
 
-impl Gie {
-    pub(super) fn new(setup: &Setup, workload: &Workload) -> Self {
-        let tokens = setup.engine.device_tokens + setup.host.map_or(0, |host| host.tokens);
-        Self {
-            routed: (0..setup.replicas).map(|_| LruList::new(workload.blocks)).collect(),
-            capacity: (tokens / u64::from(workload.block_tokens)) as usize,
-        }
+impl Llmd {
+    /// The default profile, which needs no events.
+    pub(super) fn default_profile(setup: &Setup, workload: &Workload) -> Self {
+        Self { weights: [3.0, 2.0, 2.0], guessed: Some(LruIndex::new(setup, workload)) }
+    }
+
+    /// The precise profile; with the approximate index where engines send no events.
+    pub(super) fn precise_profile(setup: &Setup, workload: &Workload) -> Self {
+        Self { weights: [2.0, 1.0, 1.0], guessed: (!setup.reports).then(|| LruIndex::new(setup, workload)) }
     }
 }
-
-impl Rule for Gie {
-    fn route(&mut self, view: &View<'_>, dice: u64) -> Choice {
-        let prompt = &view.request.blocks;
-        let matched: Vec<f64> = self
-            .routed
-            .iter()
-            .map(|routed| prompt.iter().take_while(|block| routed.contains(**block)).count() as f64)
-            .collect();
-        let score = |replica: usize| {
-            let engine = &view.engines[replica];
-            3.0 * ratio(view, matched[replica]) + 2.0 * queue_score(view, engine) + 2.0 * free_score(engine)
-        };
-        let replica = least(view.usable(), dice, |replica| -score(replica));
-        let routed = &mut self.routed[replica];
-        for block in prompt.iter().rev() {
-            routed.remove(*block);
-            routed.push(*block);
-        }
-        while routed.len() > self.capacity {
-            routed.pop_oldest();
-        }
-        Choice { replica, peer: Peer::IfFaster, turn: 0 }
-    }
-}
-
-/// llm-d with a precise prefix index. Weights: 2 for the prefix, 1 for the queue, 1 for free KV memory.
-#[derive(Debug)]
-pub(super) struct Llmd;
 
 impl Rule for Llmd {
     fn route(&mut self, view: &View<'_>, dice: u64) -> Choice {
+        let [prefix, queue, free] = self.weights;
         let score = |replica: usize| {
             let engine = &view.engines[replica];
-            2.0 * ratio(view, engine.local_blocks as f64) + queue_score(view, engine) + free_score(engine)
+            let cached = self.guessed.as_ref().map_or(engine.local_blocks, |index| index.leading_blocks(view, replica));
+            prefix * ratio(view, cached as f64) + queue * queue_score(view, engine) + free * free_score(engine)
         };
-        Choice { replica: least(view.usable(), dice, |replica| -score(replica)), peer: Peer::IfFaster, turn: 0 }
+        let replica = least(view.usable(), dice, |replica| -score(replica));
+        if let Some(index) = &mut self.guessed {
+            index.add(view, replica);
+        }
+        Choice { replica, peer: Peer::IfFaster, turn: 0 }
     }
 }
 
@@ -67,12 +46,18 @@ impl Rule for Llmd {
 #[derive(Debug)]
 pub(super) struct Dynamo {
     /// Weight of the blocks in use. 1 is the default; 0 ignores them, which was the best setting found.
-    pub(super) decode_weight: f64,
+    decode_weight: f64,
+    /// `None`: engines send KV events.
+    guessed: Option<TtlIndex>,
 }
 
 impl Dynamo {
     /// Weight of a cached block in host memory, compared with one in device memory.
     const HOST_CREDIT: f64 = 0.75;
+
+    pub(super) fn new(decode_weight: f64, setup: &Setup, workload: &Workload) -> Self {
+        Self { decode_weight, guessed: (!setup.reports).then(|| TtlIndex::new(setup, workload)) }
+    }
 }
 
 impl Rule for Dynamo {
@@ -80,12 +65,17 @@ impl Rule for Dynamo {
         let block = f64::from(view.block_tokens);
         let cost = |replica: usize| {
             let engine = &view.engines[replica];
-            let host = (engine.local_blocks - engine.device_blocks) as f64;
-            let cached = engine.device_blocks as f64 + Self::HOST_CREDIT * host;
+            let device =
+                self.guessed.as_ref().map_or(engine.device_blocks, |index| index.leading_blocks(view, replica));
+            let cached = device as f64 + Self::HOST_CREDIT * (engine.local_blocks - engine.device_blocks) as f64;
             let prompt = engine.waiting_tokens as f64 + f64::from(view.request.input_tokens);
             (prompt / block - cached).max(0.0) + self.decode_weight * engine.used_blocks_after as f64
         };
-        Choice { replica: least(view.usable(), dice, cost), peer: Peer::IfFaster, turn: 0 }
+        let replica = least(view.usable(), dice, cost);
+        if let Some(index) = &mut self.guessed {
+            index.add(view, replica);
+        }
+        Choice { replica, peer: Peer::IfFaster, turn: 0 }
     }
 }
 

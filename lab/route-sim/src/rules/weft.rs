@@ -16,8 +16,8 @@ pub(super) struct Weft {
     sent: Option<Sent>,
     /// Number with which the last report of each router's coming prompts ended.
     coming: Vec<u64>,
-    /// When loads were exchanged last, and paces.
-    exchanged_s: [f64; 2],
+    /// When loads were exchanged last.
+    exchanged_s: f64,
     endpoints: Vec<EndpointId>,
     nodes: Vec<NodeId>,
     /// For each router and replica: what its gauges have shown, and when they are read next.
@@ -43,8 +43,8 @@ struct Booked {
 }
 
 impl Weft {
-    /// Intervals at which routers exchange their loads, and their paces, in seconds.
-    const EXCHANGE_S: [f64; 2] = [0.1, 1.0];
+    /// Interval at which routers exchange their loads, in seconds.
+    const EXCHANGE_S: f64 = 0.1;
 
     pub(super) fn new(setup: &Setup) -> Self {
         let endpoint = |number: usize| format!("e{number:02}").parse().expect("a letter and digits are a name");
@@ -59,11 +59,11 @@ impl Weft {
         };
         Self {
             fleets: (0..setup.routers)
-                .map(|_| Fleet::new(Policy::Weft, priors).reserving(setup.reserve_within))
+                .map(|_| Fleet::new(Policy::Weft, priors).reserving(setup.reserve_within).weighing(setup.weights))
                 .collect(),
             sent: (!setup.reports).then(|| Sent::new(setup.routers, setup.replicas)),
             coming: vec![0; setup.routers],
-            exchanged_s: [0.0; 2],
+            exchanged_s: 0.0,
             endpoints: (0..setup.replicas).map(endpoint).collect(),
             nodes: (0..setup.nodes()).map(node).collect(),
             places: vec![vec![Default::default(); setup.replicas]; setup.routers],
@@ -78,36 +78,24 @@ impl Weft {
     }
 
     fn exchange(&mut self, now_s: f64) {
-        if self.fleets.len() == 1 {
+        if self.fleets.len() == 1 || now_s < self.exchanged_s + Self::EXCHANGE_S {
             return;
         }
+        self.exchanged_s = now_s;
         let now = self.at(now_s);
-        let is_due = |which: usize| now_s >= self.exchanged_s[which] + Self::EXCHANGE_S[which];
-        let loads_due = is_due(0);
-        let paces_due = is_due(1);
-        if let Some(sent) = self.sent.as_mut().filter(|_| loads_due) {
+        if let Some(sent) = &mut self.sent {
             sent.exchange();
         }
         for from in 0..self.fleets.len() {
-            if loads_due {
-                self.exchanged_s[0] = now_s;
-                let loads = self.fleets[from].loads(now);
-                for fleet in self.others(from) {
-                    fleet.update_remote_load(now, from, loads.clone());
-                }
+            let loads = self.fleets[from].loads(now);
+            for fleet in self.others(from) {
+                fleet.update_remote_load(now, from, loads.clone());
             }
-            if loads_due && self.sent.is_none() {
+            if self.sent.is_none() {
                 let (coming, next) = self.fleets[from].coming_after(now, self.coming[from]);
                 self.coming[from] = next;
                 for fleet in self.others(from) {
                     fleet.add_remote_coming(now, coming.clone());
-                }
-            }
-            if paces_due {
-                self.exchanged_s[1] = now_s;
-                let paces = self.fleets[from].paces(now);
-                for fleet in self.others(from) {
-                    fleet.update_remote_paces(now, from, paces.clone());
                 }
             }
         }
@@ -146,7 +134,7 @@ impl Weft {
                     0
                 },
                 places: self.places[view.router][replica].0.get(),
-                most_running: self.places[view.router][replica].0.most_running(),
+                peer_tokens_per_second: None,
                 tier_tokens: view.setup.tier_tokens(),
                 nodes,
             })

@@ -36,7 +36,7 @@ impl World<'_> {
         while let Some((place, number)) = called.pop_first() {
             let held = |number: usize| Duration::from_secs_f64(self.now_s - self.routed[number].arrived_s);
             let first = self.lines[router].first().map(|(_, first)| *first).filter(|first| *first != number);
-            let waited = Waited { own: held(number), first: first.map(held), line_work: self.lines[router].work() };
+            let waited = Waited { own: held(number), first: first.map(held) };
             if let Some(hold) = self.look(number, |view| rule.holds(view, waited)) {
                 self.lines[router].hold(place, hold);
                 if first.is_none() {

@@ -14,8 +14,6 @@ pub struct Limits {
     places: AtomicU32,
     /// 0: unknown.
     context_tokens: AtomicU64,
-    /// That of `shown`, for requests to read without a lock.
-    most_running: AtomicU32,
     /// What its gauges have shown; `None`: it has none that are of use.
     shown: Mutex<Option<Places>>,
     is_wanted: AtomicBool,
@@ -42,11 +40,6 @@ impl Limits {
     /// Records the context length that the engine lists with its models.
     pub(crate) fn set_context(&self, tokens: Option<u64>) {
         self.context_tokens.store(tokens.unwrap_or(0), Ordering::Relaxed);
-    }
-
-    /// Most requests that its gauges have shown to run at the same time; 0 if these were never read.
-    pub fn most_running(&self) -> u32 {
-        self.most_running.load(Ordering::Relaxed)
     }
 
     /// Records that it was sent a request beside so many others. Its limits matter once it is busy, even if it is never asked
@@ -89,14 +82,12 @@ impl Limits {
         } else {
             *shown = None;
         }
-        self.most_running.store(shown.map_or(0, |places| places.most_running()), Ordering::Relaxed);
     }
 
     /// The engine may have been restarted with other limits.
     pub(super) fn forget(&self) {
         *self.shown.lock() = Some(Places::default());
         self.places.store(0, Ordering::Relaxed);
-        self.most_running.store(0, Ordering::Relaxed);
         self.set_memory(Self::UNREAD);
     }
 }
@@ -107,7 +98,6 @@ impl Default for Limits {
             memory_tokens: Self::UNREAD.into(),
             places: 0.into(),
             context_tokens: 0.into(),
-            most_running: 0.into(),
             shown: Mutex::new(Some(Places::default())),
             is_wanted: false.into(),
         }
@@ -138,18 +128,5 @@ mod tests {
         limits.set_places(32);
         limits.read(None);
         assert_eq!((are_read_after(8), limits.places()), (false, Some(32)));
-    }
-
-    #[test]
-    fn the_most_requests_that_ran_count_only_while_gauges_could_show_more() {
-        let limits = Limits::default();
-        let most_after = |running: Option<u32>| {
-            limits.read(running.map(|running| Gauges { running, waiting: 0, memory_used: 0.5 }));
-            limits.most_running()
-        };
-        assert_eq!([Some(20), Some(10)].map(most_after), [20, 20]);
-        limits.forget();
-        assert_eq!(limits.most_running(), 0);
-        assert_eq!([Some(10), None].map(most_after), [10, 0]);
     }
 }

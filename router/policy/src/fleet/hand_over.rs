@@ -5,7 +5,6 @@ use std::time::Instant;
 use weft_types::EndpointId;
 
 use super::Fleet;
-use super::decide::Weighed;
 use crate::{Ask, Candidate, Considered, Decision, Ticket};
 
 impl Fleet {
@@ -32,37 +31,34 @@ impl Fleet {
         let usable = |prefills: bool| {
             candidates.iter().zip(kinds).filter(move |(one, _)| one.usable && one.prefills == prefills)
         };
-        let mut answering = self.weigh(now, ask, usable(false).map(|(one, _)| one), near);
+        let mut answering = self.score(now, ask, usable(false).map(|(one, _)| one), near);
         let at = self.pick(&answering.considered, near, dice)?;
         let (_, Some(kind)) = usable(false).nth(at)? else { return None };
         let answers = answering.considered.swap_remove(at);
-        let snapshot = &answering.snapshots[at];
         let tokens = answers.terms.computed_tokens;
         if tokens < Self::HANDED_OVER_MIN {
             return None;
         }
         let computing = usable(true).filter(|(_, other)| **other == Some(*kind)).map(|(one, _)| one);
-        let Weighed { snapshots, considered, .. } = self.weigh(now, ask, computing, None);
-        let picked = self.pick(&considered, None, dice)?;
-        let is_near = snapshots[picked].candidate.node == snapshot.candidate.node;
+        let scored = self.score(now, ask, computing, None);
+        let picked = self.pick(&scored.considered, None, dice)?;
+        let is_near = scored.candidates[picked].node == answering.candidates[at].node;
         // Blocks are fetched while the prompt is still being computed.
-        let fetch_seconds = if is_near { 0.0 } else { snapshot.rates.peer.seconds_for(tokens) };
-        let Considered { terms, avoided_seconds, .. } = &considered[picked];
+        let fetch_seconds = if is_near { 0.0 } else { f64::from(tokens) / answers.estimate.peer_tokens_per_second };
+        let Considered { terms, avoided_seconds, .. } = &scored.considered[picked];
         let there = terms.ttft_seconds().max(fetch_seconds) + avoided_seconds + Self::HAND_OVER_SECONDS;
         let here = (f64::from(answers.in_flight) + 1.0) * answers.terms.prefill_seconds;
         if there >= here {
             return None;
         }
-        let ticket = self.book(now, ask, &considered[picked], &snapshots[picked]);
-        Some((Decision::new(picked, considered, ticket), answers))
+        Some((self.book(now, ask, scored, picked), answers))
     }
 
     /// Reports that another endpoint computes the prompt of this request: nobody waits for its prefill at the answering
     /// endpoint, and nothing is learnt from it there.
     pub fn relieved(&mut self, now: Instant, ticket: Ticket) {
-        let Some(routed) = self.requests.get(&ticket) else { return };
-        if let Some(endpoint) = self.endpoints.get_mut(&routed.endpoint) {
-            endpoint.relieved(now, ticket);
+        if let Some((_, engine)) = self.booked(ticket) {
+            engine.relieved(now, ticket);
         }
     }
 }

@@ -137,31 +137,20 @@ fn the_wait_for_a_step_follows_from_all_that_is_known_by_the_decision() {
     assert!((0.25..0.35).contains(&decision.terms().wait_seconds), "{:?}", decision.terms());
 }
 
-/// Steps take 50 ms. Those of the first endpoint have 6 ms left when a request comes, and those of the second 25 ms. Only the
-/// second gets the first three requests.
+/// Steps take about 50 ms, and those of the second endpoint have 25 ms left when a request comes.
 #[test]
 fn a_request_goes_where_the_next_step_that_it_reaches_begins_first() {
-    let picked_at_last = |latency_seconds: f64| {
-        const LEFT_SECONDS: [f64; 2] = [0.006, 0.025];
+    let picked = |left_seconds: f64| {
         let mut world = World::new(2);
         assert_eq!(world.counts(10), [5, 5]);
-        let picked: [usize; 13] = std::array::from_fn(|number| {
-            world.pass(0.2);
-            world.endpoints[0].usable = number >= 3;
-            for (endpoint, left) in world.endpoints.iter_mut().zip(LEFT_SECONDS) {
-                endpoint.last_token = Some(world.now - Duration::from_secs_f64(0.05 - left));
-            }
-            let (picked, ticket) = world.send(None);
-            let missed = if LEFT_SECONDS[picked] < latency_seconds { 0.05 } else { 0.0 };
-            world.pass(LEFT_SECONDS[picked] + missed + 0.07);
-            world.fleet.first_token(world.now, ticket);
-            world.fleet.ended(world.now, ticket);
-            picked
-        });
-        picked[8..].to_vec()
+        let step = world.fleet.view(world.now)[0].estimate.tpot_seconds;
+        for (endpoint, left) in world.endpoints.iter_mut().zip([left_seconds, 0.025]) {
+            endpoint.last_token = Some(world.now - Duration::from_secs_f64(step - left));
+        }
+        world.send(None).0
     };
-    assert_eq!(picked_at_last(0.001), [0; 5]);
-    assert_eq!(picked_at_last(0.015), [1; 5]);
+    assert_eq!([0.006, 0.04].map(picked), [0, 1]);
+    assert_eq!(picked(0.0015), 1, "it would still be on its way");
 }
 
 /// The first endpoint has eight places, as with `--max-num-seqs 8`.

@@ -87,18 +87,3 @@ fn a_prefix_that_is_being_fetched_is_not_counted_on() {
         assert_eq!((decision.terms().source, decision.terms().peer_tokens), (Source::Peer, 3_900));
     }
 }
-
-#[test]
-fn a_cached_prefix_counts_less_behind_a_queue_that_evicts_it() {
-    let mut fleet = Fleet::new(Policy::Weft, PRIORS);
-    let now = Instant::now();
-    let mut only = endpoints(1, &[]);
-    only[0].device_tokens = 3_000;
-    let first = fleet.decide(now, &ask(4_000, 0), &only, 0).unwrap();
-    assert_eq!(first.terms().computed_tokens, 1_000);
-    fleet.decide(now, &ask(802_000, 0), &only, 0).unwrap();
-    let behind = fleet.decide(now, &ask(4_000, 0), &only, 0).unwrap();
-    assert_eq!(behind.considered[0].overlap.device_tokens, 3_000, "all of it is cached now");
-    let computed = behind.terms().computed_tokens;
-    assert!((2_900..3_000).contains(&computed), "800,000 tokens come in before its turn: {computed}");
-}

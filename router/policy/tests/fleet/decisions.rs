@@ -250,7 +250,10 @@ fn a_request_counts_as_waiting_until_its_first_token_comes() {
     assert_eq!(world.decide(1_000, only).terms().wait_seconds, 2.0, "a late endpoint does not look idle");
     world.fleet.first_token(world.now, first.ticket);
     let slow = world.decide(1_000, only);
-    assert_eq!(slow.terms().wait_seconds, 3.0, "the first prefill is done, the three others are not");
+    assert!(
+        (slow.terms().wait_seconds - 31.5).abs() < 1e-6,
+        "three prefills are left, each as slow as the first: {slow:?}"
+    );
     assert!(slow.terms().prefill_seconds > 2.0, "the measurement shows that this endpoint is slow: {slow:?}");
 }
 
@@ -263,14 +266,14 @@ fn an_answer_in_one_piece_waits_as_long_as_predicted() {
     let next = world.decide(1_000, only);
     assert_eq!((next.terms().wait_seconds, next.considered[0].in_flight), (0.0, 1));
     world.fleet.ended(world.now, whole.ticket);
-    assert_eq!(world.fleet.view()[0].in_flight, 1);
+    assert_eq!(world.fleet.view(world.now)[0].in_flight, 1);
 }
 
 #[test]
 fn a_prompt_counts_for_each_request_that_it_delays() {
     let mut world = World::new(Policy::Weft);
-    let betas = [0; 4].map(|_| world.decide(1_000, &cold()[..1]).beta);
-    assert_eq!(betas, [1.0, 2.0, 3.0, 4.0]);
+    let stalls = [0; 4].map(|_| world.decide(1_000, &cold()[..1]).terms().costs.stall);
+    assert_eq!(stalls, [1.0, 2.0, 3.0, 4.0]);
 }
 
 #[test]
@@ -318,11 +321,11 @@ fn a_measurement_does_not_age_until_its_first_token_has_come() {
     let slow = world.decide(2_000, &candidates[..1]);
     world.pass(200.0);
     world.fleet.first_token(world.now, slow.ticket);
-    let learnt = world.fleet.view();
+    let learnt = world.fleet.view(world.now);
     assert!(learnt[0].prefill_tokens_per_second < 100.0, "{learnt:?}");
     world.fleet.ended(world.now, slow.ticket);
     world.decide(2_000, &candidates[..1]);
-    assert_eq!(world.fleet.view()[0].prefill_tokens_per_second, learnt[0].prefill_tokens_per_second);
+    assert_eq!(world.fleet.view(world.now)[0].prefill_tokens_per_second, learnt[0].prefill_tokens_per_second);
 }
 
 #[test]
@@ -344,7 +347,7 @@ fn rates_are_learnt_from_first_tokens() {
         world.fleet.first_token(world.now, loaded.ticket);
         world.fleet.ended(world.now, loaded.ticket);
     }
-    let view = &world.fleet.view()[0];
+    let view = &world.fleet.view(world.now)[0];
     assert!((4_800.0..5_100.0).contains(&view.prefill_tokens_per_second), "{view:?}");
     assert!((19_000.0..21_000.0).contains(&view.local_tokens_per_second), "{view:?}");
     assert_eq!((view.in_flight, view.waiting), (0, 0));
@@ -367,7 +370,7 @@ fn a_wrong_guess_of_a_cached_prefix_does_not_change_the_learnt_speed() {
             }
             world.fleet.ended(world.now, decision.ticket);
         }
-        world.fleet.view()[0].prefill_tokens_per_second
+        world.fleet.view(world.now)[0].prefill_tokens_per_second
     };
     for (guessed, seconds) in [(1_800, 2.0), (0, 0.2), (900, 1.0)] {
         let rate = learnt(guessed, seconds, None);
@@ -406,7 +409,7 @@ fn a_request_behind_a_slow_prefill_does_not_make_it_look_fast() {
         world.fleet.ended(world.now, behind.ticket);
         world.pass(1.0);
         world.fleet.first_token(world.now, slow.ticket);
-        let learnt = world.fleet.view();
+        let learnt = world.fleet.view(world.now);
         assert!(learnt[0].prefill_tokens_per_second < 50.0, "1,000 tokens took 100 seconds: {learnt:?}");
     }
 }
@@ -418,7 +421,7 @@ fn an_endpoint_that_left_is_forgotten() {
     world.fleet.retain(|_| false);
     world.fleet.first_token(world.now, decision.ticket);
     world.fleet.ended(world.now, decision.ticket);
-    assert_eq!(world.fleet.view(), []);
+    assert_eq!(world.fleet.view(world.now), []);
 }
 
 /// A pod that is briefly not ready continues with its requests.
@@ -433,7 +436,11 @@ fn an_endpoint_that_comes_back_has_the_requests_that_it_had() {
     let after = world.decide(10, &only);
     assert_eq!(after.considered[0].in_flight, 1);
     world.fleet.ended(world.now, before.ticket);
-    assert_eq!(world.fleet.view()[0].in_flight, 1, "the end of the first request does not count for the second");
+    assert_eq!(
+        world.fleet.view(world.now)[0].in_flight,
+        1,
+        "the end of the first request does not count for the second"
+    );
 }
 
 #[test]
@@ -496,6 +503,6 @@ fn a_fetch_that_is_overtaken_does_not_make_links_look_fast() {
         world.fleet.ended(world.now, overtaking.ticket);
         world.fleet.ended(world.now, fetched.ticket);
     }
-    let view = &world.fleet.view()[0];
+    let view = &world.fleet.view(world.now)[0];
     assert!((18_000.0..22_000.0).contains(&view.peer_tokens_per_second), "{view:?}");
 }

@@ -31,7 +31,7 @@ fn is_handed_over(priors: Priors, tokens: u32, both: &[Candidate<'_>; 2], reques
     }
     let Some((decision, stood)) = fleet.hand_over(now, &ask(tokens), both, &KINDS, None, 0) else { return false };
     assert_eq!((decision.endpoint(), &stood.endpoint), (&both[1].endpoint, &both[0].endpoint));
-    let in_flight = |fleet: &Fleet| fleet.view().iter().map(|view| view.in_flight as usize).sum::<usize>();
+    let in_flight = |fleet: &Fleet| fleet.view(now).iter().map(|view| view.in_flight as usize).sum::<usize>();
     assert_eq!(in_flight(&fleet), requests + prompts + 1);
     fleet.ended(now, decision.ticket);
     assert_eq!(in_flight(&fleet), requests + prompts);
@@ -92,7 +92,7 @@ fn a_prompt_computed_elsewhere_neither_counts_as_waiting_nor_changes_the_learnt_
     let now = Instant::now();
     let both = both();
     let ticket = fleet.decide(now, &ask(4_000), &both, 0).unwrap().ticket;
-    let view = |fleet: &Fleet| fleet.view().swap_remove(0);
+    let view = |fleet: &Fleet| fleet.view(now).swap_remove(0);
     let before = view(&fleet);
     fleet.relieved(now, ticket);
     assert_eq!((view(&fleet).in_flight, view(&fleet).waiting), (1, 0));

@@ -61,7 +61,7 @@ impl Router {
             endpoints[0].device_tokens = 6_000;
         }
         let own = Duration::from_secs(held_seconds);
-        let waited = Waited { own, first: (!is_first).then_some(own), line_work: 0 };
+        let waited = Waited { own, first: (!is_first).then_some(own) };
         self.fleet.holds(self.now, &about(document), &endpoints, waited).is_some()
     }
 }
@@ -87,7 +87,7 @@ fn where_places_are_scarce_a_prefix_in_use_is_no_reason_to_go_ahead() {
     let mut router = Router::found_full(Policy::Weft);
     let mut endpoints = ["a", "b"].map(|name| Candidate { places: Some(3), memory_tokens: 99_000, ..candidate(name) });
     endpoints[0].device_tokens = 6_000;
-    let waited = Waited { own: Duration::ZERO, first: Some(Duration::ZERO), line_work: 0 };
+    let waited = Waited { own: Duration::ZERO, first: Some(Duration::ZERO) };
     assert!(router.fleet.holds(router.now, &about(2), &endpoints, waited).is_some());
 }
 

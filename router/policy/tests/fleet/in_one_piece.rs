@@ -217,6 +217,6 @@ fn a_non_streamed_prefill_ahead_does_not_make_the_endpoint_look_slow() {
             world.fleet.ended(world.now, ticket);
         }
     }
-    let learnt = world.fleet.view()[0].prefill_tokens_per_second;
+    let learnt = world.fleet.view(world.now)[0].prefill_tokens_per_second;
     assert!((2_700.0..3_100.0).contains(&learnt), "it computes 3,000 tokens a second: {learnt}");
 }

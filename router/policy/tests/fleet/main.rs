@@ -43,7 +43,7 @@ fn candidate(name: &str) -> Candidate<'static> {
         reported: true,
         memory_tokens: 0,
         places: None,
-        most_running: 0,
+        peer_tokens_per_second: None,
         tier_tokens: 0,
         nodes: &[],
     }

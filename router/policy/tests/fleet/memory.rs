@@ -57,25 +57,6 @@ fn a_document_takes_memory_once_until_its_last_answer_ends() {
     assert!(router.has_room_for(4));
 }
 
-/// Two of five endpoints answer, each about a document.
-#[test]
-fn idle_endpoints_get_a_discount_for_a_document_that_is_in_use_at_few() {
-    let discounts = |documents: [u64; 2]| {
-        let Router { mut fleet, now } = Router::new(Instant::now());
-        let endpoints = ["e0", "e1", "e2", "e3", "e4"].map(candidate);
-        for (document, endpoint) in documents.into_iter().zip(endpoints.chunks(1)) {
-            let ticket = fleet.decide(now, &about(document), endpoint, 0).unwrap().ticket;
-            fleet.first_token(now, ticket);
-        }
-        let decision = fleet.decide(now, &about(1), &endpoints, 0).unwrap();
-        decision.considered.iter().map(|one| one.terms.shared_seconds.round()).collect::<Vec<_>>()
-    };
-    // 84.5 · 7/8 · 3/5 answers are spared 200 steps that read the document, for 2.4 ms each.
-    assert_eq!(discounts([1, 2]), [0.0, 0.0, 21.0, 21.0, 21.0]);
-    assert_eq!(discounts([1, 1]), [0.0; 5], "it is in use wherever anything runs");
-    assert_eq!(discounts([2, 3]), [0.0; 5], "it is not in use");
-}
-
 #[test]
 fn prompts_take_as_much_memory_as_the_engine_counts() {
     let has_room_if_counted = |tokens| {
@@ -181,22 +162,4 @@ fn a_prompt_that_waits_for_other_prompts_shows_no_limit() {
         fleet.loads(now);
     };
     assert_eq!(room_seconds_after_a_wait(of_another_router), 0.0);
-}
-
-/// Two documents take three fifths of the memory.
-#[test]
-fn a_request_costs_more_where_answers_may_outgrow_the_memory() {
-    let full_seconds = |length| {
-        let mut router = Router::new(Instant::now());
-        for _ in 0..50 {
-            let (_, ticket) = router.send(1);
-            router.fleet.generated_all(router.now, ticket, length);
-            router.fleet.ended(router.now, ticket);
-        }
-        router.send(1);
-        router.send(2);
-        router.send(2).0.full_seconds
-    };
-    let [short, long] = [20, 2_000].map(full_seconds);
-    assert!(long > short + 1.0, "{short} s, {long} s");
 }

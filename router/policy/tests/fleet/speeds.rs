@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use weft_policy::{Ask, Beginning, Candidate, Fleet, Policy, Priors};
 
-use crate::{PRIORS, ask, candidate};
+use crate::{PRIORS, candidate};
 
 /// Tokens that the endpoint computes in a second.
 const RATE: f64 = 4_000.0;
@@ -28,7 +28,7 @@ fn learnt(new: u32, steps: &[f64], is_busy: bool) -> f64 {
             fleet.ended(now, ticket);
         }
     }
-    fleet.view()[0].prefill_tokens_per_second / RATE
+    fleet.view(now)[0].prefill_tokens_per_second / RATE
 }
 
 #[test]
@@ -56,27 +56,4 @@ fn a_wait_for_room_does_not_count_as_computing() {
 fn less_than_a_step_of_computing_shows_nothing_unless_it_takes_many_steps() {
     let [early, late] = [1.0, 10.0].map(|steps| learnt(150, &[steps], true));
     assert!((0.95..1.05).contains(&early) && late < 0.1, "{early} {late}");
-}
-
-/// Eight prompts are computed in each step, at half of the assumed speed, beside an answer that runs.
-#[test]
-fn prompts_whose_first_tokens_come_together_count_together() {
-    let priors = Priors { prefill_tokens_per_second: 2.0 * RATE, step_tokens: 2.0 * RATE * STEP_SECONDS, ..PRIORS };
-    let mut fleet = Fleet::new(Policy::Weft, priors);
-    let mut now = Instant::now();
-    let running = fleet.decide(now, &ask(1), &[candidate("e")], 0).unwrap().ticket;
-    fleet.first_token(now, running);
-    for _ in 0..30 {
-        let tickets = [(); 8].map(|()| fleet.decide(now, &ask(1_000), &[candidate("e")], 0).unwrap().ticket);
-        // The step under way has just begun, and the next one is planned.
-        now += Duration::from_secs_f64(3.0 * STEP_SECONDS + 8_000.0 / RATE);
-        for ticket in tickets {
-            fleet.first_token(now, ticket);
-        }
-        for ticket in tickets {
-            fleet.ended(now, ticket);
-        }
-    }
-    let learnt = fleet.view()[0].prefill_tokens_per_second / RATE;
-    assert!((0.95..1.1).contains(&learnt), "{learnt}");
 }

@@ -71,36 +71,9 @@ fn answers_grow_while_no_request_comes() {
 }
 
 #[test]
-fn the_places_of_one_endpoint_count_for_another_until_that_has_run_more() {
-    let with_gauges = |most_running| World::new(Candidate { most_running, ..candidate("e") });
-    let waiting = |mut world: World| {
-        let both = [world.endpoint.clone(), Candidate { places: Some(4), ..candidate("other") }];
-        let decision = world.fleet.decide(world.now, &ask(1_000), &both, 0).unwrap();
-        world.fleet.ended(world.now, decision.ticket);
-        world.after(1).0
-    };
-    assert_eq!([3, 4, 5].map(with_gauges).map(waiting), [2, 2, 0]);
-    assert_eq!(waiting(with_gauges(0)), 0, "it has no gauges that could show more");
-    let mut world = with_gauges(3);
-    let streamed = world.send(true);
-    world.fleet.first_token(world.now, streamed);
-    world.send(false);
-    assert_eq!(waiting(world), 0, "a first token has shown more");
-}
-
-#[test]
-fn the_last_answer_is_preempted_if_memory_runs_out_until_there_is_room_for_it() {
-    let mut world = World::new(Candidate { memory_tokens: 6_000, ..candidate("e") });
-    assert_eq!(world.after(1).0, 1, "five prompts fit");
-    assert_eq!(world.after(25).0, 2, "but not with 250 tokens of each answer");
-    world.end_first();
-    assert_eq!(world.after(0).0, 1, "it goes on before the one that has not begun");
-}
-
-#[test]
 fn a_first_token_shows_that_no_earlier_request_waits() {
     let mut world = World::new(Candidate { memory_tokens: 6_000, ..candidate("e") });
-    assert_eq!(world.after(21).0, 2);
+    assert_eq!(world.after(21).0, 1, "five prompts fit");
     let streamed = world.send(true);
     world.fleet.first_token(world.now, streamed);
     assert_eq!(world.after(1).0, 0, "the model needs less memory than it seemed");

@@ -1,11 +1,13 @@
 //! What the router keeps of a conversation's content: fingerprints, sizes, and where its messages and marks are.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use super::{BYTES_A_TOKEN, CacheMark, Digest, Role, Visitor};
 use crate::fingerprints::{Fingerprinter, Fingerprints};
 use crate::retention::{self, Retention};
 use crate::scan::Scan;
+use crate::walk::string::canonical;
 
 /// What a template prints between two messages, about.
 const ROLE_BYTES: usize = 4 * BYTES_A_TOKEN;
@@ -86,6 +88,10 @@ struct Outliner {
 }
 
 impl Visitor for Outliner {
+    fn decode(raw: &[u8]) -> Cow<'_, [u8]> {
+        canonical(raw)
+    }
+
     fn role(&mut self, role: Role) {
         self.role = role;
         self.fingerprinter.push(&[0xf8 | role as u8; ROLE_BYTES]);

@@ -60,6 +60,59 @@ pub(crate) fn unescaped(raw: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(text)
 }
 
+/// The text between a string's quotation marks, in the one spelling that most clients use: only quotation marks,
+/// backslashes and control characters are escaped. That needs no copy, unlike resolving the escapes, of which code has
+/// one in every line.
+pub(crate) fn canonical(raw: &[u8]) -> Cow<'_, [u8]> {
+    if !may_be_respelt(raw) {
+        return Cow::Borrowed(raw);
+    }
+    let mut text = Vec::with_capacity(raw.len());
+    let mut rest = raw;
+    // Some scripts have nothing but escapes.
+    while let Some(at) = if rest.first() == Some(&b'\\') { Some(0) } else { memchr(b'\\', rest) } {
+        text.extend_from_slice(&rest[..at]);
+        let Some((letter, length)) = escape(&rest[at..]) else {
+            text.push(b'\\');
+            rest = &rest[at + 1..];
+            continue;
+        };
+        match letter {
+            '"' => text.extend_from_slice(br#"\""#),
+            '\\' => text.extend_from_slice(br"\\"),
+            '\n' => text.extend_from_slice(br"\n"),
+            '\t' => text.extend_from_slice(br"\t"),
+            '\r' => text.extend_from_slice(br"\r"),
+            '\u{8}' => text.extend_from_slice(br"\b"),
+            '\u{c}' => text.extend_from_slice(br"\f"),
+            _ => text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+        rest = &rest[at + length..];
+    }
+    text.extend_from_slice(rest);
+    Cow::Owned(text)
+}
+
+/// Whether a backslash is followed by `u` or a slash: all other escapes are canonical.
+fn may_be_respelt(raw: &[u8]) -> bool {
+    let Some(first) = memchr(b'\\', raw) else { return false };
+    let pairs = raw[first..].iter().zip(&raw[first + 1..]);
+    // Without `any`, which would stop early, the compiler uses vector instructions.
+    pairs.fold(0, |found, (one, next)| found | u8::from((*one == b'\\') & ((*next == b'u') | (*next == b'/')))) != 0
+}
+
+/// What follows the first line break in the text between a string's quotation marks.
+pub(crate) fn after_first_line(mut raw: &[u8]) -> &[u8] {
+    while let Some(at) = memchr(b'\\', raw) {
+        let (letter, length) = escape(&raw[at..]).unwrap_or(('\\', 1));
+        raw = &raw[at + length..];
+        if letter == '\n' {
+            return raw;
+        }
+    }
+    &[]
+}
+
 /// The letter that the escape at the start of a text stands for, and the escape's length.
 fn escape(text: &[u8]) -> Option<(char, usize)> {
     let unit = |at: usize| {
@@ -99,6 +152,16 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn all_spellings_of_a_text_have_one_canonical_form() {
+        let usual = r#"a\n\"\\u0041/é東😀\t\r\b\f\\"#;
+        let respelt = r"\u0061\u000A\u0022\u005cu0041\/\u00e9\u6771\uD83D\uDE00\u0009\u000d\u0008\u000c\\";
+        assert_eq!([usual, respelt].map(|raw| canonical(raw.as_bytes())), [usual.as_bytes(); 2]);
+        assert_ne!(canonical(br"\\n\/"), canonical(br"\n\/"));
+        assert!(matches!(canonical(br#"if a {\n\t\"b\"\n}"#), Cow::Borrowed(_)));
+        assert_eq!([br"a\\n\nb", br"\u000ab"].map(|raw| after_first_line(raw)), [b"b"; 2]);
     }
 
     #[test]

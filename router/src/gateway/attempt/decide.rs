@@ -70,10 +70,14 @@ impl Gateway {
         let served = model.served_by(decision.endpoint())?;
         debug!(
             request = id.as_str(), model = %model.name, tokens = prompt.tokens, endpoint = %decision.endpoint(),
-            beta = decision.beta, considered = ?decision.considered, "routed"
+            context = ?decision.context, considered = ?decision.considered, "routed"
         );
         self.prompts.sent(prompt, served);
         self.send_hint(prompt.hint(model, served, &decision.considered[decision.picked], &routing.caller));
+        let overlap = decision.considered[decision.picked].overlap;
+        if let Some(hints) = self.hints.as_ref().filter(|_| overlap.copied_tokens() > 0) {
+            hints.ask_fetch_speed(served, now);
+        }
         let number = served.endpoint.number();
         served.endpoint.limits.sent(*streamed, decision.considered[decision.picked].in_flight);
         let terms = *decision.terms();

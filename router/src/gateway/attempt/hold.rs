@@ -116,11 +116,7 @@ impl InLine<'_> {
         let lines = self.lines.0.lock();
         let line = lines.get(&self.model);
         let first = line.and_then(Line::first).filter(|(place, _)| *place != self.place);
-        Waited {
-            own: now - self.waiter.since,
-            first: first.map(|(_, first)| now - first.since),
-            line_work: line.map_or(0, Line::work),
-        }
+        Waited { own: now - self.waiter.since, first: first.map(|(_, first)| now - first.since) }
     }
 
     fn hold(&self, hold: Hold) {

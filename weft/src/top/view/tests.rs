@@ -100,7 +100,7 @@ fn problems_are_visible_at_any_size() {
 }
 
 #[test]
-fn an_explanation_is_whole_at_any_size() {
+fn an_explanation_is_whole_at_any_width() {
     let one = |pod: &str, cost: f64| json!({ "endpoint": engine(pod), "terms": { "cost_seconds": cost } });
     let says =
         "nobody asked for these tokens before, or whoever did had another model, another salt, or no room for them";
@@ -110,11 +110,11 @@ fn an_explanation_is_whole_at_any_size() {
     });
     let mut screen = cluster();
     screen.explained(explain::text(200, &explained.to_string()));
-    for size in SIZES {
-        let page = page(&screen, size);
+    for (width, _) in SIZES {
+        let page = page(&screen, (width, 50));
         let at = |text: &str| page.lines().find_map(|line| line.find(text));
-        assert!(at("12.3 ms").is_some() && at("cost").is_some(), "{page}");
-        assert_eq!(at("cost"), at("500.0 ms"), "under its head in\n{page}");
+        assert!(at("0.012").is_some(), "{page}");
+        assert_eq!(at("  cost"), at("  0.500"), "under its head in\n{page}");
         assert!(says.split(' ').all(|word| page.contains(word)), "{page}");
     }
 }

@@ -13,8 +13,6 @@ use crate::Beginning;
 pub struct Line<W> {
     held: BTreeMap<LinePlace, HeldRequest<W>>,
     next_place: u64,
-    /// Sum of [`Hold::work`].
-    work: u64,
 }
 
 /// Identifies a request in a line. Never reused there.
@@ -26,21 +24,17 @@ pub struct LinePlace(u64);
 pub struct Hold {
     /// It may go if an endpoint gets a prompt that has more than this many leading tokens in common with it.
     pub(crate) shared_tokens: u32,
-    /// [Work](crate::Priors::work) for its prompt, if that is evicted by its turn.
-    pub(crate) work: u32,
     /// Some endpoint has room for it: it waits only for the sake of others.
     pub has_room: bool,
 }
 
-/// How long a request has been in its line, and how long that is.
+/// How long a request has been in its line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Waited {
     /// Its own time there.
     pub own: Duration,
     /// That of the first request; `None`: it is the first.
     pub first: Option<Duration>,
-    /// [`Line::work`].
-    pub line_work: u64,
 }
 
 #[derive(Debug)]
@@ -49,12 +43,6 @@ struct HeldRequest<W> {
     /// `None`: it has not asked yet.
     hold: Option<Hold>,
     waiter: W,
-}
-
-impl<W> HeldRequest<W> {
-    fn work(&self) -> u64 {
-        self.hold.map_or(0, |hold| hold.work.into())
-    }
 }
 
 impl Hold {
@@ -81,27 +69,16 @@ impl<W> Line<W> {
         self.held.first_key_value().map(|(place, request)| (*place, &request.waiter))
     }
 
-    /// Work to compute the prompts of all requests that are held, as the number of tokens without any context that take as
-    /// long.
-    #[must_use]
-    pub fn work(&self) -> u64 {
-        self.work
-    }
-
     /// Records the last verdict on a request.
     pub fn hold(&mut self, place: LinePlace, hold: Hold) {
         if let Some(request) = self.held.get_mut(&place) {
-            self.work -= request.work();
             request.hold = Some(hold);
-            self.work += request.work();
         }
     }
 
     /// Removes a request. Returns those that should now ask whether they may go, in order.
     pub fn leave(&mut self, place: LinePlace) -> impl Iterator<Item = (LinePlace, &W)> {
-        let left = self.held.remove(&place);
-        self.work -= left.as_ref().map_or(0, HeldRequest::work);
-        let left = left.map(|request| request.beginning).unwrap_or_default();
+        let left = self.held.remove(&place).map(|request| request.beginning).unwrap_or_default();
         let follows = move |request: &HeldRequest<W>| {
             let shared_tokens = || request.beginning.shared_tokens([&left].into_iter());
             request.hold.is_some_and(|hold| shared_tokens() > hold.shared_tokens)
@@ -114,7 +91,7 @@ impl<W> Line<W> {
 
 impl<W> Default for Line<W> {
     fn default() -> Self {
-        Self { held: BTreeMap::new(), next_place: 0, work: 0 }
+        Self { held: BTreeMap::new(), next_place: 0 }
     }
 }
 
@@ -127,24 +104,10 @@ mod tests {
         let mut line = Line::default();
         let [a, b, c, _, _] = [("a", 1), ("b", 2), ("c", 3), ("d", 1), ("e", 3)].map(|(name, document)| {
             let place = line.enter(Beginning::new(0, 100, [7, document].into()), name);
-            line.hold(place, Hold { shared_tokens: 150, work: 0, has_room: false });
+            line.hold(place, Hold { shared_tokens: 150, has_room: false });
             place
         });
         let mut leave = |place| line.leave(place).map(|(_, name)| *name).collect::<String>();
         assert_eq!([c, a, b].map(&mut leave), ["e", "bd", "d"]);
-    }
-
-    #[test]
-    fn each_request_counts_with_the_work_of_its_last_verdict_until_it_leaves() {
-        let mut line = Line::default();
-        let [a, b, unasked] = [(); 3].map(|()| line.enter(Beginning::default(), ()));
-        for (place, work) in [(a, 500), (b, 70), (a, 300)] {
-            line.hold(place, Hold { shared_tokens: 0, work, has_room: false });
-        }
-        let left = [unasked, a, a, b].map(|place| {
-            _ = line.leave(place);
-            line.work()
-        });
-        assert_eq!(left, [370, 70, 70, 0]);
     }
 }

@@ -2,12 +2,8 @@
 //!
 //! Streams show that limit, because their first tokens are late. Answers in one piece do not, and vLLM does not tell it.
 //! But if requests wait again and again beside the same number that run, and there is memory left, then that is the limit.
-//!
-//! Engines of a model are usually started with the same flags. So the limit of one counts for the others, until they run more.
 
 use std::time::Duration;
-
-use crate::Candidate;
 
 /// What an engine's gauges say at some moment.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -54,20 +50,6 @@ impl Places {
     pub fn get(&self) -> Option<u32> {
         (self.full == Self::READINGS && self.most >= Self::LEAST).then_some(self.most)
     }
-
-    /// Most requests that were seen to run at the same time.
-    #[must_use]
-    pub fn most_running(&self) -> u32 {
-        self.most
-    }
-}
-
-/// The places that an endpoint is taken to have. `of_others`: the most that any endpoint is known to have. `seen_running`:
-/// most requests that its first tokens have shown to run.
-pub(crate) fn assumed(candidate: &Candidate<'_>, of_others: Option<u32>, seen_running: f64) -> Option<u32> {
-    // Without gauges, nothing would ever show that it has more.
-    let may_be = |places: &u32| (1..=*places).contains(&candidate.most_running) && seen_running <= f64::from(*places);
-    candidate.places.or(of_others.filter(may_be))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::step::{EQUAL, Step};
+use super::step::{EQUAL, Step};
 
 /// Tokens per second, as the ratio of two decaying sums, so that a long prompt weighs more than a short one.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -70,7 +70,7 @@ impl Priors {
         const EACH: f64 = 8e-6;
         let prompt = self.step_tokens.max(1.0).recip();
         let empty = seconds / (1.0 + EACH * context_tokens + prompt * work);
-        Step { empty, each: empty * EACH, prompt: empty * prompt, stretch: 1.0 }
+        Step { base: empty, per_context_token: empty * EACH, per_prefill_token: empty * prompt }
     }
 
     /// Speed of prompts in tokens per second, if it is set to another than the default. That holds until first tokens show it.
@@ -88,7 +88,7 @@ impl Priors {
         /// Common GPUs and models are at most so many times faster or slower than the default.
         const FACTOR_MAX: f64 = 5.0;
         let assumed = self.prefill_tokens_per_second;
-        step.map_or(0.0, |step| step.prompt.recip()).max(assumed / FACTOR_MAX).min(assumed * FACTOR_MAX)
+        step.map_or(0.0, |step| step.per_prefill_token.recip()).max(assumed / FACTOR_MAX).min(assumed * FACTOR_MAX)
     }
 }
 

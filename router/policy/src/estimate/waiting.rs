@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::prefixes::Prefixes;
-use crate::rate::Rate;
+use super::rate::Rate;
 use crate::{Beginning, Ticket};
 
 /// Prompts in routing order, which is also the order of tickets. Each decision iterates over all of them.
@@ -159,11 +159,6 @@ impl WaitingPrompts {
         let behind = in_step.skip(1).map(|prompt| prompt.seconds_in_queue() + prompt.evicted_seconds).sum::<f64>();
         let most = 2.0 * (next.prefill_seconds + next.evicted_seconds) + behind;
         (now > next.due + tolerated + Duration::from_secs_f64(most + self.others_seconds)).then_some(next)
-    }
-
-    /// Whether prompts whose first tokens are never seen have a part in the time until the next one that is.
-    pub(super) fn has_unseen(&self) -> bool {
-        self.unseen_seconds > 0.0 || self.prompts.iter().any(|prompt| !prompt.streamed)
     }
 
     /// Those with this ticket or a later one.

@@ -2,15 +2,14 @@
 //!
 //! With each step, every answer gets a token. So how far each one has got follows from the duration of the steps, and
 //! no answer has to be counted token by token. Steps that compute prompts take longer, and an answer that was preempted
-//! stands still. For streams, a count corrects that now and then; for the others, it is predicted.
+//! stands still. For streams, a count corrects that now and then.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::held::Held;
+use super::step::{Observation, Step};
 use crate::Ticket;
-use crate::pace::Observation;
-use crate::step::Step;
 
 /// What an endpoint generates answers for.
 #[derive(Debug)]
@@ -25,17 +24,12 @@ pub(super) struct Running {
     at: Instant,
     /// Sum of [`Answer::begun_steps`].
     begun_steps: f64,
-    /// Seconds of [delay](Running::delay) that have yet to pass.
-    delay_seconds: f64,
 }
 
 /// An answer that has begun.
 #[derive(Clone, Copy, Debug)]
 struct Answer {
     prompt_tokens: f64,
-    /// If it is not streamed: the memory that its prompt takes beside the others.
-    unseen_tokens: Option<f64>,
-    was_stopped: bool,
     since: Instant,
     /// The endpoint's totals at that time.
     then: Total,
@@ -43,20 +37,6 @@ struct Answer {
     work: f64,
     /// [`Total::steps`], less the tokens that it has.
     begun_steps: f64,
-}
-
-/// An answer that is not streamed, and stands still.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Stopped {
-    answer: Answer,
-    pub(super) generated: f64,
-}
-
-impl Stopped {
-    /// Tokens for which it needs memory to go on.
-    pub(super) fn tokens(&self) -> f64 {
-        self.answer.unseen_tokens.unwrap_or(0.0) + self.generated
-    }
 }
 
 /// What has happened at the endpoint so far.
@@ -76,7 +56,6 @@ impl Running {
             total: Total::default(),
             at: now,
             begun_steps: 0.0,
-            delay_seconds: 0.0,
         }
     }
 
@@ -104,15 +83,11 @@ impl Running {
 
     /// Lets the answers go on until now.
     pub(super) fn go_on(&mut self, now: Instant, step: &Step) {
-        /// Most of the time that is for a delay: answers go on between prompts. Chosen in the simulator.
-        const DELAY_MAX: f64 = 0.7;
         let seconds = now.saturating_duration_since(self.at).as_secs_f64();
         if seconds > 0.0 {
             let context = self.context_tokens(0.0);
             let step_seconds = step.seconds(context);
-            let delay = self.delay_seconds.min(DELAY_MAX * seconds);
-            self.delay_seconds -= delay;
-            let steps = if step_seconds > 0.0 { (seconds - delay) / step_seconds } else { 0.0 };
+            let steps = if step_seconds > 0.0 { seconds / step_seconds } else { 0.0 };
             self.total.steps += steps;
             self.total.context_seconds += (context + self.requests() * steps / 2.0) * seconds;
             self.at = now;
@@ -124,48 +99,13 @@ impl Running {
         self.others = others;
     }
 
-    /// A prompt has delayed the answers by so many seconds.
-    pub(super) fn delay(&mut self, seconds: f64) {
-        if !self.is_idle() {
-            self.delay_seconds += seconds;
-        }
-    }
-
-    /// An answer begins. `work` and `unseen_tokens`: as in [`Answer`].
-    pub(super) fn begin(&mut self, ticket: Ticket, tokens: u32, work: f64, unseen_tokens: Option<f64>) {
+    /// An answer begins. `work`: as in [`Answer`].
+    pub(super) fn begin(&mut self, ticket: Ticket, tokens: u32, work: f64) {
         let Self { at: since, total: then, .. } = *self;
-        let prompt_tokens = f64::from(tokens);
-        let begun_steps = then.steps;
-        self.insert(
-            ticket,
-            Answer { prompt_tokens, unseen_tokens, was_stopped: false, since, then, work, begun_steps },
-        );
-    }
-
-    fn insert(&mut self, ticket: Ticket, answer: Answer) {
+        let answer = Answer { prompt_tokens: tokens.into(), since, then, work, begun_steps: then.steps };
         self.answers.insert(ticket, answer);
         self.prompt_tokens += answer.prompt_tokens;
         self.begun_steps += answer.begun_steps;
-    }
-
-    /// Whether the last of several answers could stand still without anybody seeing it.
-    pub(super) fn may_preempt(&self) -> bool {
-        self.answers.len() > 1 && self.answers.last_key_value().is_some_and(|(_, last)| last.unseen_tokens.is_some())
-    }
-
-    /// Stops the last answer.
-    pub(super) fn preempt(&mut self) -> Option<(Ticket, Stopped)> {
-        let (&ticket, &answer) = self.answers.last_key_value()?;
-        Some((ticket, Stopped { answer, generated: self.end(ticket) }))
-    }
-
-    pub(super) fn resume(&mut self, ticket: Ticket, Stopped { answer, generated }: Stopped) {
-        self.insert(ticket, Answer { begun_steps: self.total.steps - generated, was_stopped: true, ..answer });
-    }
-
-    /// Whether an answer has begun, and was never stopped.
-    pub(super) fn has_run_through(&self, ticket: Ticket) -> bool {
-        self.answers.get(&ticket).is_some_and(|answer| !answer.was_stopped)
     }
 
     /// An answer has so many tokens by now.
@@ -190,9 +130,9 @@ impl Running {
     }
 
     /// What has happened since the first token of an answer that has so many by now. `work`: that for all prompts so far.
-    /// `None`: it has not begun, or just now, or was stopped: the totals may have begun anew meanwhile.
+    /// `None`: it has not begun, or just now.
     pub(super) fn since_first_token(&self, ticket: Ticket, tokens: u32, work: f64) -> Option<Observation> {
-        let answer = self.answers.get(&ticket).filter(|answer| !answer.was_stopped)?;
+        let answer = self.answers.get(&ticket)?;
         let seconds = self.at.saturating_duration_since(answer.since).as_secs_f64();
         let context_tokens = (self.total.context_seconds - answer.then.context_seconds) / seconds;
         let steps = tokens.saturating_sub(1);
@@ -207,16 +147,16 @@ mod tests {
 
     use super::*;
 
-    const STEP: Step = Step::of(0.1, 0.0);
+    const STEP: Step = Step { base: 0.1, per_context_token: 0.0, per_prefill_token: 0.0 };
 
     #[test]
     fn answers_grow_with_each_step_and_leave_nothing_behind() {
         let start = Instant::now();
         let at = |seconds: f64| start + Duration::from_secs_f64(seconds);
         let mut running = Running::new(start);
-        running.begin(Ticket(1), 1000, 0.0, None);
+        running.begin(Ticket(1), 1000, 0.0);
         running.go_on(at(1.0), &STEP);
-        running.begin(Ticket(2), 1000, 0.0, None);
+        running.begin(Ticket(2), 1000, 0.0);
         running.go_on(at(2.0), &STEP);
         let tokens = [running.context_tokens(0.0), running.generated()];
         assert_eq!(tokens.map(f64::round), [2030.0, 30.0], "20 and 10 tokens were generated");
@@ -229,38 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn answers_grow_less_while_prompts_are_computed() {
-        let start = Instant::now();
-        let mut running = Running::new(start);
-        running.delay(5.0);
-        running.begin(Ticket(1), 1000, 0.0, None);
-        running.delay(0.5);
-        running.go_on(start + Duration::from_secs(2), &STEP);
-        assert_eq!(running.generated().round(), 15.0, "its own prompt came before it");
-    }
-
-    #[test]
-    fn an_answer_that_was_stopped_shows_nothing() {
-        let start = Instant::now();
-        let mut running = Running::new(start);
-        running.begin(Ticket(1), 1000, 0.0, None);
-        running.go_on(start + Duration::from_secs(10), &STEP);
-        running.begin(Ticket(2), 1000, 0.0, Some(1000.0));
-        let (ticket, stopped) = running.preempt().unwrap();
-        running.end(Ticket(1));
-        running.resume(ticket, stopped);
-        running.go_on(start + Duration::from_secs(11), &STEP);
-        let seen = running.since_first_token(ticket, 16, 0.0);
-        assert!(seen.is_none(), "{seen:?}");
-    }
-
-    #[test]
     fn an_answer_shows_what_happened_since_its_first_token() {
         let start = Instant::now();
         let mut running = Running::new(start);
-        running.begin(Ticket(1), 1000, 5_000.0, None);
+        running.begin(Ticket(1), 1000, 5_000.0);
         running.go_on(start + Duration::from_secs(1), &STEP);
-        running.begin(Ticket(2), 1000, 5_500.0, None);
+        running.begin(Ticket(2), 1000, 5_500.0);
         running.go_on(start + Duration::from_secs(2), &STEP);
         let seen = running.since_first_token(Ticket(1), 16, 5_500.0).unwrap();
         assert_eq!((seen.steps, seen.seconds, seen.work), (15, 2.0, 500.0));

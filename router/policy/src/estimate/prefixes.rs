@@ -38,14 +38,6 @@ impl Prefixes {
         if let [first, .., last] = &self.sorted[..] { shared(Some(first), Some(last)) } else { 0 }
     }
 
-    /// Tokens of all prompts without a prefix that all have, and a prompt at another endpoint, too: it is likely to be in use
-    /// everywhere, unlike a document.
-    pub(super) fn tokens_beside(&self, elsewhere: &Self) -> u64 {
-        let Some(first) = self.sorted.first() else { return 0 };
-        let common = shared(Some(first), self.sorted.last()).min(elsewhere.shared_with(&first.beginning).into());
-        self.tokens.saturating_sub(common)
-    }
-
     /// For each prompt from this ticket on, the tokens that no earlier one has.
     pub(super) fn added_from(&self, first: Ticket) -> impl Iterator<Item = (Ticket, u32)> {
         let later = self.sorted.iter().enumerate().filter(move |(_, prompt)| prompt.ticket >= first);
@@ -60,19 +52,8 @@ impl Prefixes {
 
     /// Most leading tokens that a prompt has in common with one of these.
     pub(super) fn shared_tokens(&self, ask: &Ask) -> u32 {
-        self.shared_with(&ask.beginning).min(ask.tokens)
-    }
-
-    fn shared_with(&self, beginning: &Beginning) -> u32 {
-        let neighbours = self.sorted[self.place(beginning).saturating_sub(1)..].iter().take(2);
-        beginning.shared_tokens(neighbours.map(|prompt| &prompt.beginning))
-    }
-
-    /// Those of these prompts that have the same leading `tokens` as the request's.
-    pub(super) fn sharing(&self, ask: &Ask, tokens: u32) -> usize {
-        let shares = |prompt: &Prompt| ask.beginning.shared_tokens([&prompt.beginning].into_iter()) >= tokens;
-        let (before, behind) = self.sorted.split_at(self.place(&ask.beginning));
-        before.len() - before.partition_point(|prompt| !shares(prompt)) + behind.partition_point(shares)
+        let neighbours = self.sorted[self.place(&ask.beginning).saturating_sub(1)..].iter().take(2);
+        ask.beginning.shared_tokens(neighbours.map(|prompt| &prompt.beginning)).min(ask.tokens)
     }
 
     /// Adds a prompt. Returns those of its tokens that no other one has.
@@ -147,13 +128,6 @@ mod tests {
         assert_eq!(added(&prefixes), [13, 33]);
     }
 
-    #[test]
-    fn only_a_prefix_that_is_in_use_elsewhere_is_left_out_for_other_routers() {
-        let elsewhere = of(&[1277]);
-        assert_eq!(of(&[1234]).tokens_beside(&elsewhere), 23, "a single prompt");
-        assert_eq!(of(&[12341, 12342]).tokens_beside(&elsewhere), 46, "two about a document");
-    }
-
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(64) })]
 
@@ -177,9 +151,6 @@ mod tests {
                 let new = ask(space, digits.iter().fold(0, |path, digit| 10 * path + digit));
                 let known = chunks_of(&new).iter().filter(|chunk| chunks.contains(chunk)).count();
                 prop_assert_eq!(prefixes.shared_tokens(&new) as usize, 10 * known);
-                let first = chunks_of(&new)[0];
-                let sharing = there.values().filter(|other| chunks_of(other)[0] == first).count();
-                prop_assert_eq!(prefixes.sharing(&new, 10), sharing);
                 prefixes.add(Ticket(ticket), &new);
                 there.insert(ticket, new);
             }

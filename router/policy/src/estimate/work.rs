@@ -4,7 +4,9 @@
 //! A first token shows that a prompt is done. Without streams, prompts are taken to be computed in order as soon as they
 //! were sent. Other routers tell only how much they send in a second.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+use super::ewma::DecayingSum;
 
 /// The work of an endpoint, in tokens.
 #[derive(Debug)]
@@ -19,15 +21,21 @@ pub(super) struct Work {
     /// For prompts of other routers.
     theirs: f64,
     theirs_per_second: f64,
-    own_per_second: f64,
+    /// For the prompts that this router has sent in the last ten seconds.
+    lately: DecayingSum<10>,
 }
 
 impl Work {
-    /// Time after which a prompt counts for a third in [`Work::own_per_second`].
-    const LATELY_SECONDS: f64 = 10.0;
-
     pub(super) fn new(now: Instant) -> Self {
-        Self { at: now, sent: 0.0, left: 0.0, begun: 0.0, theirs: 0.0, theirs_per_second: 0.0, own_per_second: 0.0 }
+        Self {
+            at: now,
+            sent: 0.0,
+            left: 0.0,
+            begun: 0.0,
+            theirs: 0.0,
+            theirs_per_second: 0.0,
+            lately: DecayingSum::default(),
+        }
     }
 
     /// Lets time pass until now, at an endpoint with this speed of prompts.
@@ -36,12 +44,6 @@ impl Work {
         self.left = (self.left - seconds * tokens_per_second).max(0.0);
         self.theirs += seconds * self.theirs_per_second;
         self.at = self.at.max(now);
-    }
-
-    pub(super) fn fade(&mut self, elapsed: Duration) {
-        if self.own_per_second > 0.0 {
-            self.own_per_second *= (-elapsed.as_secs_f64() / Self::LATELY_SECONDS).exp();
-        }
     }
 
     /// Other routers send so much in a second from now on.
@@ -54,7 +56,7 @@ impl Work {
         let work = f64::from(work);
         self.sent += work;
         self.left += work;
-        self.own_per_second += work / Self::LATELY_SECONDS;
+        self.lately.add(self.at, work);
     }
 
     /// The answer to a prompt begins.
@@ -74,13 +76,15 @@ impl Work {
 
     /// What this router has sent in a second lately.
     pub(super) fn own_per_second(&self) -> f64 {
-        self.own_per_second
+        self.lately.per_second(self.at)
     }
 }
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "work needs some instant to begin at")]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

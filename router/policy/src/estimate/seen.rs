@@ -91,11 +91,6 @@ impl Seen {
         })
     }
 
-    /// Most requests that ran at the same time.
-    pub(super) fn most_requests(&self) -> f64 {
-        self.most.requests
-    }
-
     /// Most tokens that ran at the same time.
     pub(super) fn most_tokens(&self) -> f64 {
         self.most.tokens
