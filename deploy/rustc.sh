@@ -48,6 +48,10 @@ profiled)
     # Functions that have changed since the profile was made are optimised normally, without a warning.
     exec "$@" -Cprofile-use=${0%/*}/router.profdata -Cllvm-args=-no-pgo-warn-mismatch
     ;;
+weft-node | weft-store | weft-metadata | weft-cluster | weft-lab | weft-route-sim | weft-kv-native | openraft | object_store)
+    # They take long to optimise, and do next to nothing while the profile is made.
+    [ -z "$into" ] || set -- "$@" -Copt-level=0
+    ;;
 weft-bin)
     # Place frequently used functions next to each other, on few pages, to save TLB entries. GNU ld does this by default, lld
     # does not.
