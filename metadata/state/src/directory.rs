@@ -134,12 +134,6 @@ impl Directory {
         usize::try_from(self.limits.blocks).unwrap_or(usize::MAX).min(PrefixIndex::BLOCKS_MAX)
     }
 
-    /// Whether a [`Command::Sweep`] is needed to remove entries of retired holders.
-    #[must_use]
-    pub fn sweep_due(&self) -> bool {
-        self.index.retired().next().is_some()
-    }
-
     /// Removes entries of retired holders, visiting up to `budget` keys. A holder number becomes free once all its
     /// entries are removed.
     fn sweep(&mut self, budget: u32) {

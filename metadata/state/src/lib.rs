@@ -43,6 +43,7 @@ mod operate;
 mod outcome;
 mod reports;
 mod snapshot;
+mod sweep_due;
 
 pub use accounts::{Accounts, Leases, Revocation, Tenants};
 pub use command::{Command, CommandError};
