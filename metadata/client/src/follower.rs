@@ -37,6 +37,7 @@ use weft_types::{ByteSize, IndexKey, Roster};
 use crate::attempts::Backoff;
 use crate::client::target;
 use crate::metrics::Ends;
+use crate::snapshot::Snapshot;
 use crate::view::{Fault, View};
 use crate::{Accounts, FollowerMetrics, MetadataClient};
 
@@ -49,10 +50,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Time for a member to show that it knows a leader after its snapshot is complete: two heartbeats.
 const LED_WITHIN: Duration = Duration::from_millis(600);
-
-/// Number of keys visited in one step of the sweep, after each item and between items. A step blocks the thread for
-/// about 100 µs.
-const SWEEP_STEP: usize = 1024;
 
 /// A local copy of the directory, kept up to date by a task until all clones are dropped. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -320,15 +317,6 @@ struct Session<'a> {
     following: bool,
 }
 
-/// A second view, filled from a snapshot until it replaces the current one.
-struct Snapshot {
-    /// Log index of the snapshot.
-    index: u64,
-    view: View,
-    /// Whether everything was received. The snapshot is installed once the member shows that it knows a leader.
-    complete: bool,
-}
-
 impl Session<'_> {
     async fn run(&mut self, client: &MetadataClient, member: SocketAddr) -> WatchEnd {
         match self.follow(client, member).await {
@@ -357,18 +345,16 @@ impl Session<'_> {
 
     /// Whether a complete snapshot is waiting for the member to show that it knows a leader.
     fn waits_for_leader(&self) -> bool {
-        self.incoming.as_ref().is_some_and(|snapshot| snapshot.complete)
+        self.incoming.as_ref().is_some_and(Snapshot::is_complete)
     }
 
-    /// Waits for the next item. Sweeps entries of retired holders meanwhile.
+    /// Waits for the next item. Purges entries of retired holders meanwhile.
     async fn next(&mut self, items: &mut Subscription<WatchItem>) -> Result<Option<WatchItem>, CallError> {
-        while self.view.index.retired().next().is_some() {
+        while self.view.index.purge_due() {
             tokio::select! {
                 biased;
                 item = items.next() => return item,
-                () = tokio::task::yield_now() => {
-                    self.view.index.sweep(SWEEP_STEP);
-                }
+                () = tokio::task::yield_now() => self.view.index.purge(),
             }
         }
         items.next().await
@@ -388,10 +374,9 @@ impl Session<'_> {
         match item {
             WatchItem::SnapshotBegin { index, roster } => {
                 self.following = false;
-                let view = View::begin(roster, self.shared.budget, self.shared.models.as_ref())?;
-                self.incoming = Some(Snapshot { index, view, complete: false });
+                self.incoming = Some(Snapshot::begin(index, roster, self.shared.budget, self.shared.models.as_ref())?);
             }
-            WatchItem::SnapshotBlocks(blocks) => self.incoming.as_mut().ok_or(Fault::OutOfPlace)?.view.fill(&blocks)?,
+            WatchItem::SnapshotBlocks(blocks) => self.incoming.as_mut().ok_or(Fault::OutOfPlace)?.fill(&blocks).await?,
             WatchItem::SnapshotAccounts(changes) => {
                 let snapshot = self.incoming.as_mut().ok_or(Fault::OutOfPlace)?;
                 for change in changes {
@@ -402,7 +387,7 @@ impl Session<'_> {
                 }
             }
             WatchItem::SnapshotEnd => {
-                self.incoming.as_mut().ok_or(Fault::OutOfPlace)?.complete = true;
+                self.incoming.as_mut().ok_or(Fault::OutOfPlace)?.end().await?;
                 if self.takes_leaderless {
                     warn!("no member has contact with a leader: using the newest state that a member has");
                     self.install();
@@ -447,10 +432,10 @@ impl Session<'_> {
                 continue;
             }
             if let DirectoryChange::HolderGranted(grant) = &change {
-                // The directory swept this number before it granted it again, but the local sweep may lag behind.
-                while self.view.must_sweep(grant) {
-                    self.view.index.sweep(SWEEP_STEP);
-                    tokio::task::yield_now().await;
+                // The directory swept this number before it granted it again, but the local purge may lag behind.
+                while self.view.must_purge(grant) {
+                    self.view.index.purge();
+                    tokio::task::coop::consume_budget().await;
                 }
             }
             let of_accounts = Accounts::are_changed_by(&change);
@@ -483,7 +468,9 @@ impl Session<'_> {
     fn reached(&mut self, index: u64) {
         let view = &mut *self.view;
         view.index.set_tick(u32::try_from(self.began.elapsed().as_secs()).unwrap_or(u32::MAX));
-        view.index.sweep(SWEEP_STEP);
+        if view.index.purge_due() {
+            view.index.purge();
+        }
         let stats = view.index.stats();
         self.shared.blocks.store(stats.blocks, Ordering::Relaxed);
         self.shared.reached.send_replace(Some(index));

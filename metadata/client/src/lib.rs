@@ -19,6 +19,7 @@ mod group;
 mod metrics;
 mod name_lookup;
 mod revocations;
+mod snapshot;
 mod view;
 
 pub use accounts::Accounts;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_index::{Change, DirectoryChange, PrefixIndex};
-use weft_metadata_proto::v1::{BlockList, Selection};
+use weft_index::{Change, DirectoryChange, Duplicate, PrefixIndex};
+use weft_metadata_proto::v1::Selection;
 use weft_types::{HolderGrant, HolderId, Roster};
 
 use crate::Accounts;
@@ -34,6 +34,8 @@ pub(crate) enum Fault {
     HolderNumber(HolderId),
     #[error("an item where none of its kind may be")]
     OutOfPlace,
+    #[error("in a snapshot, {0}")]
+    Duplicate(#[from] Duplicate),
 }
 
 impl View {
@@ -65,17 +67,6 @@ impl View {
         Ok(Self { roster: Arc::new(roster), selection, ..Self::empty(budget) })
     }
 
-    /// Adds a piece of a snapshot.
-    pub(crate) fn fill(&mut self, blocks: &BlockList) -> Result<(), Fault> {
-        for run in blocks.runs() {
-            if let Some(unknown) = run.holders.iter().find(|holder| !self.roster.holders.contains_key(holder)) {
-                return Err(Fault::UnknownHolder(*unknown));
-            }
-            self.index.load(&run.holders, &run.keys);
-        }
-        Ok(())
-    }
-
     /// Applies block changes of a holder.
     pub(crate) fn blocks(&mut self, holder: HolderId, changes: &[Change]) -> Result<(), Fault> {
         if !self.roster.holders.contains_key(&holder) {
@@ -85,7 +76,7 @@ impl View {
         Ok(())
     }
 
-    /// Applies any other change. A holder number that is granted again must have been swept before.
+    /// Applies any other change. A holder number that is granted again must have been purged before.
     pub(crate) fn roster_change(&mut self, change: DirectoryChange) -> Result<(), Fault> {
         if Accounts::are_changed_by(&change) {
             Arc::make_mut(&mut self.accounts).change(change);
@@ -120,7 +111,7 @@ impl View {
     }
 
     /// Whether the index still has entries of the grant's number from a previous generation.
-    pub(crate) fn must_sweep(&self, grant: &HolderGrant) -> bool {
+    pub(crate) fn must_purge(&self, grant: &HolderGrant) -> bool {
         self.index.retired().any(|retired| retired == grant.holder)
     }
 }

@@ -4,6 +4,7 @@ mod apply;
 mod budget;
 pub(crate) mod build;
 mod place;
+mod purge;
 mod sweep;
 mod write;
 
@@ -47,6 +48,8 @@ pub struct PrefixIndex {
     len: usize,
     /// Partition that the next sweep begins with.
     sweep_at: usize,
+    /// Number of segments that the current pass of a purge has yet to visit, downwards.
+    purge_left: usize,
     /// Slot of the block that was stored or removed last. The next one is mostly its neighbour.
     last_slot: Slot,
     last_transition: Transition,
@@ -128,6 +131,7 @@ impl PrefixIndex {
             blocks: Vec::with_capacity(if budget.is_some() { Self::HOLDERS_MAX as usize } else { 0 }),
             len: 0,
             sweep_at: 0,
+            purge_left: 0,
             last_slot: Slot::MAX,
             last_transition: Transition::NONE,
             budget,

@@ -77,7 +77,8 @@ impl Retired {
         let words = if self.any() { &*self.words } else { &[] };
         words.iter().enumerate().flat_map(|(at, word)| {
             let bits = word.load(Ordering::Relaxed);
-            (0..64).filter(move |bit| bits >> bit & 1 == 1).map(move |bit| crate::sets::number(at, bit))
+            let between = bits.trailing_zeros()..u64::BITS - bits.leading_zeros();
+            between.filter(move |bit| bits >> bit & 1 == 1).map(move |bit| crate::sets::number(at, bit))
         })
     }
 }

@@ -19,21 +19,27 @@ mod bucket;
 mod sub_table;
 
 use std::num::NonZero;
+use std::ops::Range;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
 use crate::key::Key;
 use crate::slab::Slot;
-use bucket::HASH_BITS;
+use bucket::{Entry, HASH_BITS};
 use sub_table::SubTable;
 
-pub(crate) use bucket::Entry;
-pub(crate) use sub_table::{DuplicateKey, Refused};
+pub(crate) use sub_table::{DuplicateKey, LongEntry, Refused};
 
 /// Number of sub-tables. Each grows independently, so growing never takes longer than it does for 1/256 of the table.
 const SUBS: usize = 256;
 const GROUP: usize = SUBS.isqrt();
+
+/// Sub-tables whose entries a thread collects at a time. These take a byte for each block of the table.
+const BUILT_AT_ONCE: usize = SUBS / 8;
+
+/// Most threads that build a table.
+const THREADS_MAX: usize = 4;
 
 /// The hash table. It is replaced as a whole when a sub-table grows.
 #[derive(Clone)]
@@ -65,7 +71,7 @@ impl KeyPlace {
 
     /// The entry for a slot whose key has this place.
     #[inline]
-    pub(crate) fn entry(self, slot: Slot) -> Entry {
+    fn entry(self, slot: Slot) -> Entry {
         Entry { hash: self.hash, slot }
     }
 }
@@ -76,24 +82,25 @@ impl Table {
         Self::from_fn(|| SubTable::with_room(blocks / SUBS))
     }
 
-    /// Creates a table with these entries, which are grouped by sub-table. `same` returns whether two slots have the
-    /// same key. Uses one thread per core.
+    /// Creates a table, part by part, on several threads. `entries_of` returns the entries of each sub-table in a
+    /// range. `same` returns whether two slots have the same key.
     pub(crate) fn of(
-        mut entries: Vec<Vec<Entry>>,
+        entries_of: impl Fn(Range<usize>) -> Vec<Vec<LongEntry>> + Sync,
         same: impl Fn(Slot, Slot) -> bool + Sync,
     ) -> Result<Self, DuplicateKey> {
-        let cores = thread::available_parallelism().map_or(1, NonZero::get);
-        // The entries of a sub-table are dropped before the next one is built, so that memory never exceeds the size of
-        // the table.
-        let made = |entries: &mut Vec<Entry>| SubTable::of(std::mem::take(entries), &same);
+        let threads = thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
+        let firsts: Vec<usize> = (0..SUBS).step_by(BUILT_AT_ONCE).collect();
+        let build = |firsts: &[usize]| -> Vec<_> {
+            let lists = firsts.iter().flat_map(|first| entries_of(*first..first + BUILT_AT_ONCE));
+            lists.map(|entries| SubTable::of(entries, &same)).collect()
+        };
         let subs: Result<Vec<_>, _> = thread::scope(|scope| {
-            let parts = entries.chunks_mut(SUBS.div_ceil(cores));
-            let threads: Vec<_> =
-                parts.map(|part| scope.spawn(|| part.iter_mut().map(made).collect::<Vec<_>>())).collect();
+            let parts = firsts.chunks(firsts.len().div_ceil(threads));
+            let threads: Vec<_> = parts.map(|part| scope.spawn(|| build(part))).collect();
             threads.into_iter().flat_map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
         });
         let mut subs = subs?.into_iter();
-        Ok(Self::from_fn(|| subs.next().expect("as many as there were lists of entries")))
+        Ok(Self::from_fn(|| subs.next().expect("each sub-table has its list of entries")))
     }
 
     fn from_fn(mut sub: impl FnMut() -> SubTable) -> Self {

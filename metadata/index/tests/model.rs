@@ -173,14 +173,13 @@ proptest! {
     fn an_index_loaded_from_runs_is_the_same_and_goes_on_the_same(
         before in prop::collection::vec(any_op(), 0..300),
         after in prop::collection::vec(any_op(), 0..100),
-        built_room in 0_usize..100,
     ) {
         let (mut index, mut model) = (PrefixIndex::new(), Model::default());
         for op in before {
             step(&mut index, &mut model, op)?;
         }
         let mut loaded = PrefixIndex::new();
-        let mut builder = Builder::with_room(built_room);
+        let mut builder = Builder::default();
         for run in index.runs() {
             prop_assert_eq!(loaded.load(&run.holders, &run.keys), run.keys.len());
             builder.run(&run.holders, &run.keys);
@@ -436,7 +435,7 @@ fn blocks_past_the_limit_are_refused_and_no_others() {
 fn a_block_that_is_listed_twice_is_refused_wherever_it_comes() {
     let keys: Vec<IndexKey> = (0..1_000).map(spread).collect();
     for again in [0, 1, 500, 999] {
-        let mut builder = Builder::with_room(0);
+        let mut builder = Builder::default();
         builder.run(&[HolderId::new(1)], &keys);
         builder.run(&[HolderId::new(2)], &keys[again..=again]);
         assert_eq!(builder.finish().err(), Some(Duplicate(keys[again])));
@@ -446,7 +445,7 @@ fn a_block_that_is_listed_twice_is_refused_wherever_it_comes() {
 #[test]
 fn an_index_is_made_of_more_blocks_than_were_expected() {
     let keys: Vec<IndexKey> = (0..300_000).map(spread).collect();
-    let mut builder = Builder::with_room(0);
+    let mut builder = Builder::default();
     for (run, holder) in keys.chunks(1_000).zip((0..7).cycle()) {
         builder.run(&[HolderId::new(holder)], run);
     }

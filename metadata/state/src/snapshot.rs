@@ -29,10 +29,6 @@ const PIECE_BYTES: usize = 256 << 10;
 const PIECE_BLOCKS: u64 = 1 << 12;
 /// Capacity of the channel to that thread, in pieces.
 const PIECES_AHEAD_MAX: usize = 16;
-/// Maximum number of blocks for which memory is reserved up front, since the snapshot's block count may be wrong.
-/// Beyond that the index grows as blocks arrive.
-const ROOM_AT_ONCE: usize = 16 << 20;
-
 /// Error when restoring a snapshot.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -171,11 +167,10 @@ impl Directory {
         let head: Head = codec::decode_part(input.bytes(head_len)?)?;
         let records = usize::try_from(u64::from_le_bytes(input.array()?)).unwrap_or(usize::MAX);
         let accounts = Accounts::read(input.bytes(records)?)?;
-        let expected = usize::try_from(blocks).unwrap_or(usize::MAX);
         let mut digests = HolderDigests::default();
         let built = thread::scope(|scope| {
             let (runs, read) = mpsc::sync_channel(PIECES_AHEAD_MAX);
-            let building = scope.spawn(move || build(expected.min(ROOM_AT_ONCE), &read));
+            let building = scope.spawn(move || build(&read));
             read_runs(input, blocks, &head.numbers, &mut digests, &runs)?;
             drop(runs);
             Ok::<_, SnapshotError>(building.join().unwrap_or_else(|panic| resume_unwind(panic)))
@@ -327,9 +322,9 @@ fn read_runs(
     Ok(())
 }
 
-/// Builds an index from runs. Reserves memory for `blocks` blocks.
-fn build(blocks: usize, runs: &Receiver<Vec<Run>>) -> Result<PrefixIndex, Duplicate> {
-    let mut index = Builder::with_room(blocks);
+/// Builds an index from runs.
+fn build(runs: &Receiver<Vec<Run>>) -> Result<PrefixIndex, Duplicate> {
+    let mut index = Builder::default();
     for run in runs.iter().flatten() {
         index.run(&run.holders, &run.keys);
     }

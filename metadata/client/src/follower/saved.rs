@@ -104,7 +104,7 @@ impl Session<'_> {
         let mut view = View::begin(Roster::default(), self.shared.budget, self.shared.models.as_ref())?;
         state.into_iter().try_for_each(|change| view.roster_change(change))?;
         (view.is_saved, view.inconsistent) = (true, true);
-        Ok(Snapshot { index, view, complete: true })
+        Ok(Snapshot::of(index, view))
     }
 }
 

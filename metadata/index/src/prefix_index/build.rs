@@ -1,21 +1,24 @@
 //! Builds an index from the runs of a snapshot. This is faster than storing the blocks one by one, since the table is
 //! built last, one sub-table after the other, each of which fits a core's cache.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use weft_types::{HolderId, IndexKey};
 
 use super::{PrefixIndex, number};
 use crate::key::Key;
-use crate::table::{DuplicateKey, Entry, KeyPlace, Table};
+use crate::slab::{SEGMENT_SLOTS, STRETCH_SLOTS, Slab, Slot};
+use crate::table::{DuplicateKey, KeyPlace, LongEntry, Table};
+
+/// Most bytes that the table takes for a block while it is built: up to 9 for itself, and the entries of some sub-tables.
+const TABLE_BYTES: usize = 13;
 
 /// Builds an index, which has no readers until it is finished.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Builder {
     /// The index without its table.
     index: PrefixIndex,
-    /// Entries for the table, by sub-table. They take less memory than the table will.
-    entries: Vec<Vec<Entry>>,
 }
 
 /// A block was added twice.
@@ -24,19 +27,31 @@ pub struct Builder {
 pub struct Duplicate(pub IndexKey);
 
 impl Builder {
-    /// `blocks` is the expected number of blocks. It may be exceeded.
+    /// Builds an index like that of [`PrefixIndex::with_budget`].
     #[must_use]
-    pub fn with_room(blocks: usize) -> Self {
-        let each = blocks / Table::subs();
-        let entries = (0..Table::subs()).map(|_| Vec::with_capacity(each + 4 * each.isqrt()));
-        Self { index: PrefixIndex::new(), entries: entries.collect() }
+    pub fn with_budget(bytes: usize) -> Self {
+        Self { index: PrefixIndex::with_budget(bytes) }
+    }
+
+    /// Number of blocks so far.
+    #[must_use]
+    pub fn blocks(&self) -> usize {
+        self.index.len
+    }
+
+    /// Whether a run of so many blocks fits. A builder evicts nothing: the finished index does, in
+    /// [`PrefixIndex::load`].
+    #[must_use]
+    pub fn has_room_for(&self, blocks: usize) -> bool {
+        let all = self.index.len + blocks;
+        let slab = Slab::bytes(2 * blocks.div_ceil(SEGMENT_SLOTS));
+        all <= PrefixIndex::BLOCKS_MAX && self.index.has_budget_for(slab + all * TABLE_BYTES)
     }
 
     /// Adds blocks that all have these holders, which must be ascending.
     ///
     /// # Panics
-    /// If a holder's number is not below [`PrefixIndex::HOLDERS_MAX`], or if there are more than twice
-    /// [`PrefixIndex::BLOCKS_MAX`] blocks.
+    /// If a holder's number is not below [`PrefixIndex::HOLDERS_MAX`]. May also without [room](Builder::has_room_for).
     pub fn run(&mut self, holders: &[HolderId], keys: &[IndexKey]) {
         let index = &mut self.index;
         let numbers: Vec<u16> = holders.iter().map(|holder| number(*holder)).collect();
@@ -48,27 +63,45 @@ impl Builder {
             let slots = index.take_slots(left.len());
             let slots = slots.unwrap_or_else(|| panic!("blocks are at most {}", PrefixIndex::BLOCKS_MAX));
             index.fill(slots.clone(), set, left.iter().map(|key| Key::from(*key)));
-            let (some, rest) = left.split_at(slots.len());
-            for (key, slot) in some.iter().zip(slots) {
-                let place = KeyPlace::of(Key::from(*key));
-                self.entries[place.sub].push(place.entry(slot));
-            }
-            left = rest;
+            left = &left[slots.len()..];
+        }
+        for key in keys {
+            index.entries[KeyPlace::of(Key::from(*key)).sub] += 1;
         }
         numbers.iter().for_each(|number| index.blocks[usize::from(*number)] += keys.len() as u64);
     }
 
-    /// Finishes the index.
+    /// Finishes the index. Takes about a second for 15 million blocks.
     ///
     /// # Errors
     /// A block was added twice.
     pub fn finish(self) -> Result<PrefixIndex, Duplicate> {
-        let Self { mut index, entries } = self;
-        index.entries = entries.iter().map(|entries| entries.len() as u32).collect();
-        let slab = &index.shared.slab;
-        let table = Table::of(entries, |slot, other| slab.has(slot, slab.key_of(other)));
+        let slab = &self.index.shared.slab;
+        let table = Table::of(|subs| self.entries_of(subs), |slot, other| slab.has(slot, slab.key_of(other)));
         let table = table.map_err(|DuplicateKey(slot)| Duplicate(slab.key_of(slot).into()))?;
+        let mut index = self.index;
         index.use_table(Arc::new(table));
         Ok(index)
+    }
+
+    /// The entries of some sub-tables, from a pass over the slab. Those of all would take more memory than the table.
+    fn entries_of(&self, subs: Range<usize>) -> Vec<Vec<LongEntry>> {
+        let PrefixIndex { shared, room, entries, .. } = &self.index;
+        let mut lists: Vec<_> = entries[subs.clone()].iter().map(|count| Vec::with_capacity(*count as usize)).collect();
+        for stretch in 0..room.slots() / STRETCH_SLOTS {
+            let first = (stretch * STRETCH_SLOTS) as Slot;
+            let (segment, at) = shared.slab.locate(first);
+            let sub = |bit: usize| KeyPlace::of_high(segment.high(at + bit)).sub.wrapping_sub(subs.start);
+            // A bitmap, since a branch for each slot could not be predicted. No block was removed, so each taken slot
+            // has one.
+            let mut wanted = (0..STRETCH_SLOTS).fold(0, |bits, bit| bits | u64::from(sub(bit) < subs.len()) << bit);
+            wanted &= room.taken(stretch);
+            while wanted != 0 {
+                let bit = wanted.trailing_zeros() as usize;
+                lists[sub(bit)].push(LongEntry::new(segment.high(at + bit), first + bit as Slot));
+                wanted &= wanted - 1;
+            }
+        }
+        lists
     }
 }

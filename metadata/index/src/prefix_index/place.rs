@@ -97,8 +97,12 @@ mod tests {
             index.apply_all(HolderId::new(dice.random_range(0..3)), &changes, usize::MAX, |_, _| ());
             if step.is_multiple_of(steps / 8) {
                 index.retire(HolderId::new(2));
+                let is_follower = dice.random_bool(0.5);
                 while index.retired().next().is_some() {
-                    index.sweep(10_000);
+                    match is_follower {
+                        true => index.purge(),
+                        false => drop(index.sweep(10_000)),
+                    }
                 }
             }
             if step.is_multiple_of(steps / 4) {

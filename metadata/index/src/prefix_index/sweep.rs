@@ -42,6 +42,11 @@ impl PrefixIndex {
             left = left.saturating_sub(1 + self.sweep_partition(self.sweep_at));
             self.sweep_at = (self.sweep_at + 1) % PartitionId::COUNT;
         }
+        self.free_swept_numbers()
+    }
+
+    /// Frees the numbers of retired holders that have no entries left, and returns them, ascending.
+    pub(super) fn free_swept_numbers(&mut self) -> Vec<HolderId> {
         let swept: Vec<u16> = self.shared.retired.iter().filter(|number| self.held_by(*number) == 0).collect();
         if !swept.is_empty() {
             self.shared.reuse_epoch.fetch_add(1, Ordering::AcqRel);
@@ -87,39 +92,62 @@ impl PrefixIndex {
         else {
             return Vec::new();
         };
-        let entries = self.entries_of(partition.get().into()).into_iter();
-        let held = entries.filter(|entry| self.shared.sets.content(entry.set).contains(number));
-        held.map(|entry| IndexKey::from(entry.key)).collect()
+        let slots = self.slots_of(partition.get().into());
+        let entries = self.entries_of(&slots, |set| self.shared.sets.content(set).contains(number));
+        entries.into_iter().map(|entry| IndexKey::from(entry.key)).collect()
     }
 
     /// All blocks, ascending by key, each with its holders, ascending. Includes retired holders until they are swept.
     pub fn entries(&self) -> impl Iterator<Item = (IndexKey, Vec<HolderId>)> + '_ {
-        (0..PartitionId::COUNT).flat_map(|partition| self.entries_of(partition)).map(|entry| {
-            let mut holders = Vec::new();
-            self.shared.sets.content(entry.set).for_each(|number| holders.push(HolderId::new(u32::from(number))));
-            (IndexKey::from(entry.key), holders)
-        })
+        (0..PartitionId::COUNT).flat_map(|partition| self.entries_of(&self.slots_of(partition), |_| true)).map(
+            |entry| {
+                let mut holders = Vec::new();
+                self.shared.sets.content(entry.set).for_each(|number| holders.push(HolderId::new(u32::from(number))));
+                (IndexKey::from(entry.key), holders)
+            },
+        )
     }
 
-    /// Entries of a partition, ascending by key.
-    fn entries_of(&self, partition: usize) -> Vec<Entry> {
-        let slots = self.table.partition(partition).map(|slot| {
-            let (segment, at) = self.shared.slab.locate(slot);
-            Entry { key: self.shared.slab.key(segment, at), slot, set: segment.set(at) }
-        });
-        let belongs = |entry: &Entry| usize::from(PartitionId::of(&entry.key.into()).get()) == partition;
-        let mut entries: Vec<Entry> = slots.filter(belongs).collect();
+    /// Slots of a partition's blocks.
+    fn slots_of(&self, partition: usize) -> Vec<Slot> {
+        let slots: Vec<Slot> = self.table.partition(partition).collect();
+        // In a separate loop, so that the loads from memory overlap.
+        let highs: Vec<u64> = slots.iter().map(|slot| self.shared.slab.high_of(*slot)).collect();
+        let belongs = |high| usize::from(PartitionId::of(&Key { high, low: 0 }.into()).get()) == partition;
+        slots.into_iter().zip(highs).filter(|(_, high)| belongs(*high)).map(|(slot, _)| slot).collect()
+    }
+
+    /// Entries of those slots whose sets are wanted, ascending by key.
+    fn entries_of(&self, slots: &[Slot], is_wanted: impl Fn(SetId) -> bool) -> Vec<Entry> {
+        let slab = &self.shared.slab;
+        let set_of = |slot: &Slot| {
+            let (segment, at) = slab.locate(*slot);
+            segment.set(at)
+        };
+        // In a separate loop, too.
+        let sets: Vec<SetId> = slots.iter().map(set_of).collect();
+        let wanted = slots.iter().copied().zip(sets).filter(|(_, set)| is_wanted(*set));
+        let mut entries: Vec<Entry> = wanted.map(|(slot, set)| Entry { key: slab.key_of(slot), slot, set }).collect();
         entries.sort_unstable_by_key(|entry| IndexKey::from(entry.key));
         entries
     }
 
+    /// Whether a set has a retired holder.
+    #[inline]
+    pub(super) fn has_retired(&self, set: SetId) -> bool {
+        let mut found = false;
+        self.shared.sets.content(set).for_each(|number| found |= self.shared.retired.contains(number));
+        found
+    }
+
     /// Sweeps one partition. Returns how many blocks it had.
     fn sweep_partition(&mut self, partition: usize) -> usize {
-        let entries = self.entries_of(partition);
+        let slots = self.slots_of(partition);
+        let entries = self.entries_of(&slots, |set| self.has_retired(set));
         // Many blocks have the same set, so the result for each set is cached. The cached IDs stay valid: a set's old
         // ID is still in use by the blocks that are yet to be processed, and its new ID by those that were.
         let mut becomes: HashMap<SetId, SetId> = HashMap::new();
-        for Entry { key, slot, set } in entries.iter().copied() {
+        for Entry { key, slot, set } in entries {
             let shared = &self.shared;
             let to = match becomes.get(&set) {
                 Some(to) => *to,
@@ -127,9 +155,6 @@ impl PrefixIndex {
                     self.sets.without(&shared.sets, set, |word| shared.retired.word(word), true).expect("sets may grow")
                 }
             };
-            if to == set {
-                continue;
-            }
             shared.sets.content(set).for_each(|number| {
                 if shared.retired.contains(number) {
                     self.blocks[usize::from(number)] -= 1;
@@ -143,6 +168,6 @@ impl PrefixIndex {
                 self.change_set(slot..slot + 1, set, to);
             }
         }
-        entries.len()
+        slots.len()
     }
 }

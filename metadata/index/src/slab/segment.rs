@@ -172,7 +172,7 @@ impl Segment {
 
     /// The first half of a slot's key.
     #[inline]
-    pub(super) fn high(&self, at: usize) -> u64 {
+    pub(crate) fn high(&self, at: usize) -> u64 {
         self.highs[at].load(Ordering::Relaxed)
     }
 

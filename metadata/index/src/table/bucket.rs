@@ -224,15 +224,6 @@ impl Bucket {
 }
 
 impl Draft {
-    /// Slots of entries that may have this hash.
-    #[inline]
-    pub(super) fn slots_of(&self, hash: u32) -> impl Iterator<Item = Slot> {
-        let lanes = self.tags.iter().zip(&self.slots).take(usize::from(self.taken));
-        let alike =
-            lanes.filter(move |(tag, word)| **tag == hash as u8 && **word >> SLOT_BITS == hash >> TAG_BITS & 0xf);
-        alike.map(|(_, word)| word & SLOT_MASK)
-    }
-
     /// Adds an entry. If the bucket is full, counts it as passed and returns `false`.
     #[inline]
     pub(super) fn put(&mut self, entry: Entry) -> bool {

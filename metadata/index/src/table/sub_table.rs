@@ -10,7 +10,7 @@ use std::sync::Arc;
 use prefetch_index::prefetch_index;
 
 use super::bucket::{Bucket, Draft, Entry, HASH_BITS, KEPT_BITS, LANES};
-use crate::slab::Slot;
+use crate::slab::{SLOT_BITS, Slot};
 
 /// Number of buckets of an empty sub-table.
 const BUCKETS_MIN: usize = 8;
@@ -41,6 +41,27 @@ pub(crate) enum Refused {
 #[derive(Debug)]
 pub(crate) struct DuplicateKey(pub(crate) Slot);
 
+/// An entry with 36 bits of its key instead of the hash's 19, and ordered by them. In a large index, most hashes occur
+/// several times, and comparing all those keys would take longer than building the table.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct LongEntry(u64);
+
+impl LongEntry {
+    /// The entry for a slot whose key has this first half.
+    #[inline]
+    pub(crate) fn new(high: u64, slot: Slot) -> Self {
+        Self(high.swap_bytes() << u8::BITS >> SLOT_BITS << SLOT_BITS | u64::from(slot))
+    }
+
+    fn key_bits(self) -> u64 {
+        self.0 >> SLOT_BITS
+    }
+
+    fn entry(self) -> Entry {
+        Entry { hash: (self.0 >> (u64::BITS - HASH_BITS)) as u32, slot: self.0 as Slot & ((1 << SLOT_BITS) - 1) }
+    }
+}
+
 impl SubTable {
     /// Creates a sub-table for about this many entries.
     pub(super) fn with_room(entries: usize) -> Self {
@@ -48,20 +69,15 @@ impl SubTable {
     }
 
     /// Creates a sub-table with these entries. `same` returns whether two slots have the same key.
-    pub(super) fn of(entries: Vec<Entry>, same: impl Fn(Slot, Slot) -> bool) -> Result<Self, DuplicateKey> {
+    pub(super) fn of(mut entries: Vec<LongEntry>, same: impl Fn(Slot, Slot) -> bool) -> Result<Self, DuplicateKey> {
+        entries.sort_unstable();
         let mut drafts = vec![Draft::default(); buckets_for(entries.len())];
-        for entry in entries {
-            let mut at = home(drafts.len(), entry.hash);
-            loop {
-                // No entry was removed, so an entry with the same key is in a bucket between home and the one where
-                // this entry goes.
-                if drafts[at].slots_of(entry.hash).any(|slot| same(slot, entry.slot)) {
+        for alike in entries.chunk_by(|one, next| one.key_bits() == next.key_bits()) {
+            for (at, entry) in alike.iter().map(|long| long.entry()).enumerate() {
+                if alike[..at].iter().any(|other| same(other.entry().slot, entry.slot)) {
                     return Err(DuplicateKey(entry.slot));
                 }
-                if drafts[at].put(entry) {
-                    break;
-                }
-                at = next(drafts.len(), at);
+                add(&mut drafts, entry);
             }
         }
         Ok(Self::from(drafts))
