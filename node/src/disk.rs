@@ -25,6 +25,7 @@ mod start;
 #[cfg(test)]
 mod tests;
 mod wakeup;
+mod withdrawal;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -46,6 +47,7 @@ use self::save::Ending;
 pub use self::start::DiskFault;
 pub(crate) use self::start::{Owners, check, memory, start};
 pub(crate) use self::wakeup::Wakeup;
+use self::withdrawal::Withdrawal;
 
 /// How often to check whether a device hangs: every second. A thread that waits for it cannot report that.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
@@ -59,8 +61,10 @@ pub(crate) struct Disk {
     writing: Mutex<HashSet<BlockHash>>,
     /// Locked for writing while a drive that was opened is compared with the others: no block is claimed meanwhile.
     joining: RwLock<()>,
-    /// The blocks of a whole drive came or went, and that was not reported yet.
+    /// The blocks of a whole drive came, and that was not reported yet.
     lost: AtomicBool,
+    /// `None` until the blocks are listed, which a node without metadata never does. Locked after `writing`.
+    withdrawal: Mutex<Option<Withdrawal>>,
     /// Blocks that leases pin.
     leased: Mutex<Arc<LeasedKeys>>,
     /// What to save when the node stops; `None` unless it is drained.
@@ -83,6 +87,7 @@ impl Disk {
             writing: Mutex::default(),
             joining: RwLock::default(),
             lost: AtomicBool::new(false),
+            withdrawal: Mutex::default(),
             leased: Mutex::default(),
             ending: Mutex::default(),
             changed,
@@ -162,16 +167,26 @@ impl Disk {
     pub(crate) fn take_changes(&self) -> Option<Vec<TierChange>> {
         let writing = self.writing.lock();
         let is_lost = self.lost.swap(false, Ordering::Relaxed);
-        let changes = self.drives.iter().filter_map(Drive::tier).map(|tier| tier.take_changes()).collect();
-        drop(writing);
-        merged(changes).filter(|_| !is_lost)
+        let mut listed = self.withdrawal.lock();
+        let withdrawal = listed.get_or_insert_default();
+        withdrawal.step();
+        let tiers = self.drives.iter().filter_map(Drive::tier).chain(withdrawal.tiers());
+        let changes = tiers.map(|tier| tier.take_changes()).collect();
+        let is_complete = withdrawal.drop_done();
+        let goes_on = withdrawal.tiers().next().is_some();
+        drop((listed, writing));
+        if goes_on {
+            (self.changed)();
+        }
+        merged(changes).filter(|_| is_complete && !is_lost)
     }
 
     /// Passes every block to `each`, and takes the changes up to then, both as of one moment.
     pub(crate) fn cut(&self, mut each: impl FnMut(BlockHash)) -> Option<Vec<TierChange>> {
         let writing = self.writing.lock();
         let is_lost = self.lost.swap(false, Ordering::Relaxed);
-        let tiers: Vec<_> = self.drives.iter().filter_map(Drive::tier).collect();
+        let mut tiers: Vec<_> = self.drives.iter().filter_map(Drive::tier).collect();
+        tiers.extend(self.withdrawal.lock().get_or_insert_default().tiers());
         let (cuts, changes): (Vec<_>, Vec<_>) = tiers.iter().map(|tier| tier.begin_cut()).unzip();
         drop(writing);
         for cut in cuts {
@@ -208,6 +223,9 @@ impl Disk {
         let _joined = self.joining.read();
         let mut writing = self.writing.lock();
         let is_on_disk = self.drives.iter().filter_map(Drive::tier).any(|tier| tier.contains(block));
+        for failed in self.withdrawal.lock().iter().flat_map(Withdrawal::tiers) {
+            failed.remove(block);
+        }
         (!is_on_disk && writing.insert(*block)).then(|| Claim { disk: self, block: *block })
     }
 
@@ -219,7 +237,7 @@ impl Disk {
             for block in self.writing.lock().iter() {
                 tier.remove(block);
             }
-            tier.for_each(|block| {
+            tier.for_each(|block, _| {
                 if others.remove(block) {
                     tier.remove(block);
                 }
@@ -255,8 +273,10 @@ impl Disk {
     fn set_aside(&self, drive: usize, stats: DiskStats) {
         let drive = &self.drives[drive];
         let writing = self.writing.lock();
+        if let (Some(tier), Some(withdrawal)) = (drive.tier(), &mut *self.withdrawal.lock()) {
+            withdrawal.add(tier);
+        }
         let was_used = drive.set_aside(stats);
-        self.lost.fetch_or(was_used, Ordering::Relaxed);
         drop(writing);
         if was_used {
             tracing::error!(drive = %drive.path().display(),
@@ -305,6 +325,7 @@ impl Disk {
         for drive in &self.drives {
             drive.close();
         }
+        self.withdrawal.lock().take();
     }
 }
 

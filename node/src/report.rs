@@ -23,18 +23,21 @@ mod allowance;
 mod comparison;
 mod contents;
 mod device;
+mod extras;
 mod held;
 mod holders;
 mod keep_alive;
 mod listing;
-mod newest_values;
+mod newest;
+mod openings;
 mod outbox;
 mod pace;
 mod reporter;
 mod return_period;
 
 pub(crate) use device::DeviceHeld;
-pub(crate) use reporter::{Attached, Reporter, ReporterHandle, Terms, Verdict, refused};
+pub(crate) use openings::Openings;
+pub(crate) use reporter::{Attached, Reporter, ReporterHandle, Sources, Terms, Verdict, refused};
 pub use {
     comparison::{Compared, compare},
     held::Held,

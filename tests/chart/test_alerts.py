@@ -121,7 +121,10 @@ CASES = {
                           series("weft_router_requests_total", "0+60x60", outcome="answered", **POD)], "20m", {}),
     "WeftDecisionSlow": ([*hist("weft_router_decision_seconds", "0x60", "0+600x60", ("0.05", "0.1"), **POD), series("weft_router_decision_seconds_count", "0+600x60", **POD)],
                       [*hist("weft_router_decision_seconds", "0x60", "0+1x60", ("0.05", "0.1"), **POD), series("weft_router_decision_seconds_count", "0+1x60", **POD)], "30m", POD),
-    "WeftDirectorySparse": ([series("weft_node_listing_stride", "128x60", tier="disk", **POD)], [series("weft_node_listing_stride", "64x60", tier="disk", **POD)], "30m", {}),
+    "WeftDirectorySparse": ([series("weft_node_listing_stride", "256x60", tier="disk", **POD)], [series("weft_node_listing_stride", "128x60", tier="disk", **POD)], "30m", {}),
+    "WeftDirectorySparse, with room for few openings":
+        (*([series("weft_node_listing_stride", "128x60", tier="disk", **POD), series("weft_node_blocks", "20000000x60", tier="disk", **POD),
+            series("weft_node_listed_openings_max", room, **POD)] for room in ("150000x60", "160000x60")), "30m", {}),
     "WeftIndexFull": ([series("weft_follower_evicted_blocks_total", "0+64x60", **POD)], [series("weft_follower_evicted_blocks_total", "64x60", **POD)], "30m", POD),
     "WeftIndexStale": ([series("weft_follower_log_index", "77x60", **POD), series("weft_metadata_applied_entries_total", "0+600x60", pod="m-1")],
                     [series("weft_follower_log_index", "77x60", **POD), series("weft_metadata_applied_entries_total", "77x60", pod="m-1"),

@@ -89,7 +89,8 @@ groups:
           runbook_url: docs/runbooks/WeftDirectoryFull.md
       - alert: WeftDirectorySparse
         expr: |-
-          count by (namespace) (weft_node_listing_stride{tier="disk"} > 64 or weft_node_listing_stride{tier="host"} > 16
+          count by (namespace) (weft_node_listing_stride{tier="disk"} > 128 or weft_node_listing_stride{tier="host"} > 16
+            or (weft_node_listing_stride{tier="disk"} > 64 and weft_node_blocks{tier="disk"} > ignoring (tier) group_left 128 * weft_node_listed_openings_max)
             or rate(weft_node_unlisted_value_blocks_total[10m]) > 0)
         for: 15m
         labels: {severity: warning}

@@ -7,6 +7,9 @@
 //! ```
 //! Holders keep prefixes, so one with the leading landmarks is taken to have the blocks between them. Only the holder
 //! knows how far it goes on.
+//!
+//! A sampled holder may list further blocks, such as the openings of prompts. These can be any, so only sightings look
+//! for them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,13 +20,16 @@ use crate::shared::Shared;
 use crate::walk::leading;
 use crate::{Level, Match};
 
+/// Most holders of a block for it to tell them from the others: 16, the memory and the disk of as many nodes as are asked.
+const TELLING_HOLDERS_MAX: usize = 16;
+
 /// What the landmarks say about a sampled holder and a span of a prompt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sighting {
     /// The holder.
     pub holder: HolderId,
-    /// Number of blocks up to its deepest landmark, counted from the first block before the span; 0 if there is no
-    /// landmark to go by.
+    /// Number of blocks up to the deepest one that it lists, counted from the first block before the span; 0 if there is
+    /// none to go by.
     pub depth: usize,
     /// Number of the span's blocks before the first landmark that it lacks.
     pub at_most: usize,
@@ -53,12 +59,13 @@ pub(crate) fn estimate(shared: &Shared, prefix: &[IndexKey]) -> Vec<Match> {
     matches
 }
 
-/// The sampled holders that may have the first block of `span`, in the order of their numbers. If a holder has no
-/// landmark of the span, the last one of the blocks `before` it counts.
+/// The sampled holders that may have the first block of `span`, in the order of their numbers. If a holder lists
+/// nothing of the span, the last landmark of the blocks `before` it counts.
 pub(crate) fn sightings(shared: &Shared, before: &[IndexKey], span: &[IndexKey]) -> Vec<Sighting> {
     if !any_is_sampled(shared) {
         return Vec::new();
     }
+    let others = other_blocks(shared, span);
     let mut sightings = BTreeMap::new();
     let mut landmarks: Vec<usize> = (0..span.len()).collect();
     for level in Level::sampled() {
@@ -70,13 +77,14 @@ pub(crate) fn sightings(shared: &Shared, before: &[IndexKey], span: &[IndexKey])
         let previous = before.iter().rposition(|key| level.lists(key));
         let have_previous = listed(shared, level, previous.map(|at| before[at]).into_iter());
         for (holder, count) in holders {
-            let depth = match (count.checked_sub(1), previous) {
-                (Some(last), _) => before.len() + landmarks[last] + 1,
+            let at_most = landmarks.get(count).copied().unwrap_or(span.len());
+            let other = others.get(&holder).and_then(|places| places.iter().copied().rfind(|at| *at < at_most));
+            let depth = match (count.checked_sub(1).map(|last| landmarks[last]).max(other), previous) {
+                (Some(deepest), _) => before.len() + deepest + 1,
                 (None, Some(at)) if have_previous.get(&holder) == Some(&1) => at + 1,
                 (None, Some(_)) => continue,
                 (None, None) => 0,
             };
-            let at_most = landmarks.get(count).copied().unwrap_or(span.len());
             // While a holder changes its level, it has both markers. The higher level is the one that is complete.
             if at_most > 0 {
                 sightings.insert(holder, Sighting { holder, depth, at_most });
@@ -84,6 +92,18 @@ pub(crate) fn sightings(shared: &Shared, before: &[IndexKey], span: &[IndexKey])
         }
     }
     sightings.into_values().collect()
+}
+
+/// For each holder, the positions of those blocks of the span that it lists, ascending.
+fn other_blocks(shared: &Shared, span: &[IndexKey]) -> BTreeMap<HolderId, Vec<usize>> {
+    let mut places = BTreeMap::<HolderId, Vec<usize>>::new();
+    for (at, key) in span.iter().enumerate() {
+        let holders = leading(shared, &[*key]);
+        if holders.len() <= TELLING_HOLDERS_MAX {
+            holders.into_iter().for_each(|found| places.entry(found.holder).or_default().push(at));
+        }
+    }
+    places
 }
 
 fn any_is_sampled(shared: &Shared) -> bool {

@@ -30,8 +30,8 @@ impl IndexReader {
         estimate::estimate(&self.0, prefix)
     }
 
-    /// The [sampled](crate::Level) holders that may have the first block of `span`. If a holder has no landmark of the
-    /// span, the last one of the blocks `before` it counts.
+    /// The [sampled](crate::Level) holders that may have the first block of `span`. If a holder lists nothing of the
+    /// span, the last landmark of the blocks `before` it counts.
     #[must_use]
     pub fn sightings(&self, before: &[IndexKey], span: &[IndexKey]) -> Vec<Sighting> {
         estimate::sightings(&self.0, before, span)

@@ -53,6 +53,17 @@ fn a_holder_is_sighted_by_the_span_or_by_the_landmark_before_it() {
 }
 
 #[test]
+fn a_holder_is_sighted_by_an_opening_unless_it_lacks_a_landmark_before_that() {
+    let mut index = PrefixIndex::new();
+    for (holder, blocks, opening) in [(0, 14, 12), (1, 14, 20), (2, 22, 20), (3, 0, 11)] {
+        list(&mut index, holder, 3, &chain(1, blocks));
+        index.apply(HolderId::new(holder), Change::Stored(key(opening)));
+    }
+    let sightings = index.reader().sightings(&chain(1, 10), &chain(11, 40));
+    assert_eq!(sightings.iter().map(|seen| seen.depth).collect::<Vec<_>>(), [12, 8, 20, 11]);
+}
+
+#[test]
 fn a_full_index_keeps_the_markers() {
     let mut index = PrefixIndex::with_budget(PrefixIndex::BUDGET_MIN);
     list(&mut index, 1, 3, &[]);

@@ -438,7 +438,7 @@ fn members() {
 
 #[test]
 fn allowance() {
-    let mut host = Census { values: 7, ..Census::default() };
+    let mut host = Census { values: 7, openings: 9, ..Census::default() };
     host.by_level[1] = 9;
     let empty = Census::default();
     let request = AllowanceRequest { node: "n1".parse().unwrap(), host, disk: empty, devices: empty };
@@ -447,13 +447,16 @@ fn allowance() {
         ("00 02 6e31", "shard, node"),
         ("00 09", "host"),
         (&zeros(14), "its levels"),
-        ("07", "values"),
-        (&zeros(34), "others"),
+        ("07 09", "values, openings"),
+        (&zeros(36), "others"),
     ];
     check(&request, &fields);
     let levels = |memory: u8, disk: u8| Levels { memory: memory.into(), disk: disk.into() };
-    let allowance = Allowance { least: levels(2, 5), most: levels(3, 6), values: 8 };
-    check(&Reply::Done(allowance), &[("00", "done"), ("02 05", "least"), ("03 06", "most"), ("08", "values")]);
+    let allowance = Allowance { least: levels(2, 5), most: levels(3, 6), values: 8, openings: 10 };
+    check(
+        &Reply::Done(allowance),
+        &[("00", "done"), ("02 05", "least"), ("03 06", "most"), ("08 0a", "values, openings")],
+    );
 }
 
 #[test]

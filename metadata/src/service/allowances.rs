@@ -19,13 +19,16 @@ const FULL_PERCENT: u64 = 90;
 /// Share below which nodes list more again. The distance to [`FULL_PERCENT`] keeps them from going back and forth.
 const ROOMY_PERCENT: u64 = 80;
 
-/// Share for the values of sampled holders, which have no landmarks to be found by.
-const VALUES_PERCENT: u64 = 50;
+/// Share for what sampled holders list besides landmarks: values, and openings as far as those leave room.
+const EXTRAS_PERCENT: u64 = 50;
 
 /// Levels of memory and disks, in the order in which they are tried. Most hits are in memory, and one landmark in 32
 /// blocks still finds nearly all of a prompt. After the last pair, both levels rise together.
 const STEPS: [(u8, u8); 14] =
-    [(0, 0), (0, 1), (0, 2), (0, 3), (0, 4), (0, 5), (1, 5), (2, 5), (3, 5), (3, 6), (4, 6), (4, 7), (4, 8), (5, 8)];
+    [(0, 0), (0, 1), (0, 2), (0, 3), (0, 4), (0, 5), (1, 5), (2, 5), (3, 5), (3, 6), (3, 7), (4, 7), (4, 8), (5, 8)];
+
+/// The highest levels that openings may cause. Beyond them, hits in memory would be missed for those on disks.
+const OPENINGS_UNTIL: (u8, u8) = (4, 7);
 
 /// Time for which the directory's counts are used. Taking them visits every holder.
 const COUNTED_FOR: Duration = Duration::from_millis(200);
@@ -81,22 +84,33 @@ impl Allowances {
         self.requests.insert(request.node.clone(), request);
         let tiers = self.requests.values().flat_map(|request| [&request.host, &request.disk]);
         let with_values = tiers.filter(|census| census.values > 0).count() as u64;
-        let values = self.share(VALUES_PERCENT) / (with_values + newcomers);
+        let values = self.share(EXTRAS_PERCENT) / (with_values + newcomers);
         let mut others = self.counts.blocks;
         let mut memory = Census::default();
         let mut disk = Census::default();
         for request in self.requests.values() {
-            let within = |census: Census| Census { values: census.values.min(values), ..census };
+            let within = |census: Census| Census { values: census.values.min(values), openings: 0, ..census };
             others -= i128::from(self.counts.listed.get(&request.node).copied().unwrap_or(0));
             memory = memory.and(within(request.host)).and(request.devices);
             disk = disk.and(within(request.disk));
         }
+        let size =
+            |disk: &Census, levels: Levels| others + entries(&memory, levels.memory) + entries(disk, levels.disk);
+        let room = i128::from(self.share(FULL_PERCENT)) - size(&disk, levels(OPENINGS_UNTIL));
+        let of_extras = self.share(EXTRAS_PERCENT).saturating_sub(memory.values.saturating_add(disk.values));
+        let openings = self.openings_of_each(of_extras.min(u64::try_from(room).unwrap_or(0)));
+        disk.openings = self.requests.values().map(|request| request.disk.openings.min(openings)).sum();
         let first_within = |percent| {
-            let size = |levels: &Levels| others + entries(&memory, levels.memory) + entries(&disk, levels.disk);
-            let fitting = steps().find(|levels| size(levels) <= i128::from(self.share(percent)));
+            let fitting = steps().find(|levels| size(&disk, *levels) <= i128::from(self.share(percent)));
             fitting.unwrap_or(Levels { memory: Level::MAX, disk: Level::MAX })
         };
-        Allowance { least: first_within(FULL_PERCENT), most: first_within(ROOMY_PERCENT), values }
+        Allowance { least: first_within(FULL_PERCENT), most: first_within(ROOMY_PERCENT), values, openings }
+    }
+
+    /// Divides the room for so many openings among the disks.
+    fn openings_of_each(&self, room: u64) -> u64 {
+        let disks = self.requests.values().filter(|request| request.disk.landmarks(Level::ALL) > 0).count() as u64;
+        (room / disks.max(1)).min(Allowance::OPENINGS_MAX)
     }
 
     fn share(&self, percent: u64) -> u64 {
@@ -107,13 +121,17 @@ impl Allowances {
 fn steps() -> impl Iterator<Item = Levels> {
     let (memory, disk) = STEPS[STEPS.len() - 1];
     let further = (1..=Level::MAX.get() - memory).map(move |more| (memory + more, disk + more));
-    STEPS.into_iter().chain(further).map(|(memory, disk)| Levels { memory: memory.into(), disk: disk.into() })
+    STEPS.into_iter().chain(further).map(levels)
+}
+
+fn levels((memory, disk): (u8, u8)) -> Levels {
+    Levels { memory: memory.into(), disk: disk.into() }
 }
 
 /// Number of entries that these blocks take at a level.
 fn entries(census: &Census, level: Level) -> i128 {
-    let other_values = census.values - (census.values >> level.get());
-    i128::from(census.landmarks(level)) + i128::from(other_values)
+    let extras = census.values.saturating_add(census.openings);
+    i128::from(census.landmarks(level)) + i128::from(extras - (extras >> level.get()))
 }
 
 #[cfg(test)]
@@ -121,7 +139,7 @@ mod tests {
     use super::*;
 
     fn census(blocks: u64) -> Census {
-        Census { by_level: std::array::from_fn(|level| blocks >> (level + 1)), values: 0 }
+        Census { by_level: std::array::from_fn(|level| blocks >> (level + 1)), ..Census::default() }
     }
 
     fn request(node: usize, host: u64, disk: u64) -> AllowanceRequest {
@@ -144,15 +162,17 @@ mod tests {
             (1, 32, (0, 0)),
             (2, 32, (0, 1)),
             (8, 32, (0, 3)),
-            (32, 32, (2, 5)),
-            (64, 64, (2, 5)),
-            (128, 128, (2, 5)),
-            (256, 128, (3, 6)),
+            (32, 32, (3, 6)),
+            (64, 64, (3, 6)),
+            (128, 128, (3, 6)),
+            (256, 128, (4, 7)),
             (1024, 134, (4, 8)),
         ];
         for (hosts, millions, expected) in sizes {
             let mut allowances = empty(millions * 1_000_000);
-            let last = (0..hosts).map(|node| allowances.answer(request(node, 524_288, 20_600_000))).last();
+            let disk = Census { openings: 20_600_000 / 80, ..census(20_600_000) };
+            let full = |node| AllowanceRequest { disk, ..request(node, 524_288, 0) };
+            let last = (0..hosts).map(|node| allowances.answer(full(node))).last();
             assert_eq!(numbers(last.unwrap().least), expected, "{hosts} hosts");
         }
     }
@@ -195,8 +215,21 @@ mod tests {
     }
 
     #[test]
+    fn disks_share_for_their_openings_what_values_leave_of_that_half() {
+        let mut allowances = empty(1_000_000);
+        let mut ask = |node, values| {
+            let disk = Census { openings: 400_000, ..census(10_000_000) };
+            let host = Census { values, ..census(values) };
+            allowances.answer(AllowanceRequest { host, disk, ..request(node, 0, 0) })
+        };
+        assert_eq!(ask(0, 0).openings, 500_000);
+        let second = ask(1, 100_000);
+        assert_eq!((second.openings, numbers(second.least)), (200_000, (3, 6)));
+    }
+
+    #[test]
     fn absurd_counts_lead_to_the_highest_levels() {
-        let host = Census { by_level: [u64::MAX; Level::COUNT], values: u64::MAX };
+        let host = Census { by_level: [u64::MAX; Level::COUNT], values: u64::MAX, openings: u64::MAX };
         let answer = empty(1_000).answer(AllowanceRequest { host, devices: host, ..request(0, 0, 0) });
         assert_eq!(numbers(answer.least), (15, 15));
     }

@@ -10,7 +10,7 @@ use weft_types::{HolderId, HolderKey, Name, NodeId, Roster};
 /// Most nodes to ask: 8. They are asked at once, and with more, hardly any more tokens are found.
 const LEADS_MAX: usize = 8;
 
-/// The nodes other than `asker` that may have as much as the best of `matches`, those with the deepest landmarks first.
+/// The nodes other than `asker` that may have as much as the best of `matches`, those that list the deepest block first.
 /// `before`: number of blocks before the span, as the depths of `sightings` count them.
 pub(super) fn leads(
     roster: &Roster,
@@ -34,7 +34,7 @@ pub(super) fn leads(
     let mut nodes: Vec<_> = depths.into_iter().collect();
     // Each asker begins after its own name, so that equal nodes are asked equally often.
     nodes.sort_unstable_by_key(|(node, depth)| (Reverse(*depth), node.name() < asker, *node));
-    // Many nodes have a system prompt. Without a landmark in the span, asking a few of them would be a guess.
+    // Many nodes have a system prompt. Without a listed block in the span, asking a few of them would be a guess.
     if let Some((_, left_out)) = nodes.get(LEADS_MAX).copied() {
         nodes.truncate(LEADS_MAX);
         nodes.retain(|(_, depth)| *depth > left_out.min(before));

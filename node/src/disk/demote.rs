@@ -61,7 +61,8 @@ impl Demoter<'_> {
         let mut failures = 0_u32;
         while self.is_in_use() {
             let duty = wakeup.wait(self.drive, LOOK_EVERY);
-            if duty == Duty::Stop {
+            // A reader may have set the drive aside meanwhile.
+            if duty == Duty::Stop || !self.is_in_use() {
                 break;
             }
             let faults = self.writer.tier().stats().faults();

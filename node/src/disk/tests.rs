@@ -279,7 +279,7 @@ async fn a_device_that_fails_loses_its_blocks_and_is_set_aside() {
     assert_eq!(world.load(&blocks, LONG).await, 3, "blocks in memory are served, the rest are misses");
     until(|| world.disk.phase() == Phase::Aside).await;
     assert_eq!(world.disk.held().blocks, 0);
-    assert_eq!(world.disk.take_changes(), None, "everything is gone: list what is held");
+    assert_eq!(world.disk.take_changes().unwrap().len(), 20, "each block is reported as removed");
     assert_eq!(world.disk.cut(|_| panic!("nothing is held")), Some(vec![]));
     world.device.set_mode(WORKS);
     assert_eq!(world.load(&blocks[3..], LONG).await, 0, "until the next start");

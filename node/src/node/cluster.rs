@@ -21,7 +21,7 @@ use crate::handover::{Giver, Prefetcher, Taker};
 use crate::heirs::{HeirPeers, Heirs};
 use crate::known_contracts::KnownContracts;
 use crate::network::Network;
-use crate::report::{Reporter, ReporterHandle, Terms};
+use crate::report::{Openings, Reporter, ReporterHandle, Sources, Terms};
 use crate::tiers::Tiers;
 use crate::{at_rest, leases, tenants};
 
@@ -60,11 +60,14 @@ impl Clustered {
         }
         tasks.spawn(accounts.clone().keep_revoked(fabric.credentials.clone()));
         tasks.spawn(accounts.clone().check_fabric_address(metadata.clone()));
+        let openings = config.disk.as_ref().map(|disk| Openings::open(&config.state_dir, disk.size));
+        if let Some(openings) = &openings {
+            tasks.tracker.spawn(Arc::clone(openings).keep_saved(tasks.stop.clone()));
+        }
         let reporter = Reporter::spawn(
             metadata.clone(),
             node,
-            tiers.clone(),
-            Arc::clone(changed),
+            Sources { tiers: tiers.clone(), openings, changed: Arc::clone(changed) },
             metrics.clone(),
             Terms { deadline: TAKEN_WITHIN, anti_entropy: config.anti_entropy },
             tasks,

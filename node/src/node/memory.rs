@@ -12,6 +12,7 @@ use super::indexes::{self, Indexes};
 use super::tiers::for_engines;
 use super::{BindError, cgroup};
 use crate::config::Config;
+use crate::report::Openings;
 use crate::{disk, object, resp, serve};
 
 /// Memory that the node takes without any optional parts, in addition to host memory: some 30 MiB, and more when it
@@ -126,7 +127,13 @@ fn beside(config: &Config, indexes: Indexes) -> Vec<(&'static str, ByteSize)> {
     let for_peers = if config.identity.is_some() { serve::memory() } else { 0 };
     let parts = [
         ("itself", Some(OWN_BYTES + (config.host_memory.bytes() / HOST_INDEX_SHARE).max(HOST_INDEX_BYTES_MIN))),
-        ("for disk", config.disk.as_ref().map(|disk| disk::memory(disk) + indexes.disk + for_peers)),
+        (
+            "for disk",
+            config
+                .disk
+                .as_ref()
+                .map(|disk| disk::memory(disk) + Openings::memory(disk.size) + indexes.disk + for_peers),
+        ),
         ("for object", config.object.as_ref().map(|object| object::memory(object) + indexes.object)),
         ("for resp", config.resp.as_ref().map(resp::memory)),
     ];

@@ -64,7 +64,7 @@ mod tests {
         let start = Instant::now();
         let mut sampling = Sampling::default();
         let mut follow = |seconds, least, most| {
-            let allowance = Allowance { least: disk(least), most: disk(most), values: 0 };
+            let allowance = Allowance { least: disk(least), most: disk(most), values: 0, openings: 0 };
             sampling.follow(&allowance, start + Duration::from_secs(seconds));
             sampling.levels().disk.get()
         };

@@ -7,6 +7,7 @@ use weft_index::Level;
 use weft_metadata_client::{AllowanceRequest, Census};
 use weft_types::{EndpointId, HolderGrant, NodeId, Tier};
 
+use super::Openings;
 use super::contents::{Contents, DiskContents};
 use super::held::Held;
 use super::listing::Listing;
@@ -116,8 +117,8 @@ impl Holder {
 }
 
 impl DiskSide {
-    pub(super) fn new(disk: Arc<Disk>, arenas: Arc<Arenas>) -> Self {
-        let contents = DiskContents::new(Arc::clone(&disk), arenas);
+    pub(super) fn new(disk: Arc<Disk>, arenas: Arc<Arenas>, openings: Arc<Openings>) -> Self {
+        let contents = DiskContents::new(Arc::clone(&disk), arenas, openings);
         Self { holder: Holder::new(Tier::Disk, Arc::new(contents)), disk, waiting: None }
     }
 

@@ -1,4 +1,4 @@
-//! Which of a holder's blocks the directory lists: the landmarks of its [`Level`], and the newest blocks of values.
+//! Which of a holder's blocks the directory lists: the landmarks of its [`Level`], and its [`Extras`].
 //!
 //! After a new grant, and when the level changes, the holder is *relisted*: the difference is reported in pages, each
 //! once the one before is acknowledged, so that no copy of a large tier is made. A page begins at the position where the
@@ -13,8 +13,8 @@ use weft_metadata_client::Census;
 use weft_types::IndexKey;
 
 use super::contents::{Changed, Contents};
+use super::extras::Extras;
 use super::held::Held;
-use super::newest_values::NewestValues;
 
 /// Changes in a page, unless that would make too many pages: 256 Ki, which take 4 MiB.
 const PAGE_CHANGES: usize = 1 << 18;
@@ -33,7 +33,7 @@ struct State {
     level: Level,
     /// The lowest level whose landmarks may be listed; `None`: nothing is.
     possibly: Option<Level>,
-    /// A level whose landmarks and values are all listed.
+    /// A level whose landmarks and extras are all listed.
     surely: Option<Level>,
     /// Position of the next page among the blocks; `None` unless the holder is being relisted.
     next_page: Option<usize>,
@@ -41,8 +41,8 @@ struct State {
     markers: BTreeSet<IndexKey>,
     census: Census,
     /// Empty at level 0.
-    values: NewestValues,
-    /// [`Contents::value_contracts`] when `values` were collected; `None` if they have to be collected again.
+    extras: Extras,
+    /// [`Contents::value_contracts`] when `extras` were collected; `None` if they have to be collected again.
     collected: Option<usize>,
 }
 
@@ -61,10 +61,11 @@ impl Listing {
         state.census = census;
     }
 
-    /// Sets the level, and how many blocks of values may be listed besides.
-    pub(super) fn allow(&self, level: Level, values: u64) {
+    /// Sets the level, and how many blocks of values and how many openings may be listed besides.
+    pub(super) fn allow(&self, level: Level, values: u64, openings: u64) {
         let mut state = self.state.lock();
-        state.values.allow(values);
+        state.extras.values.allow(values);
+        state.extras.openings.allow(openings);
         if std::mem::replace(&mut state.level, level) == level {
             return;
         }
@@ -72,22 +73,23 @@ impl Listing {
         state.surely = state.surely.map(|surely| surely.max(level));
         state.next_page = Some(0);
         if level == Level::ALL {
-            state.values.clear();
+            state.extras.clear();
             state.collected = None;
         }
-        // Before further changes are taken: the values that are collected count as listed.
-        self.collect_values(&mut state);
+        // Before further changes are taken: the extras that are collected count as listed.
+        self.collect_extras(&mut state);
     }
 
     /// The blocks, counted.
     pub(super) fn census(&self) -> Census {
         let state = self.state.lock();
-        Census { values: state.values.len() as u64, ..state.census }
+        let Extras { values, openings, .. } = &state.extras;
+        Census { values: values.len() as u64, openings: openings.len() as u64, ..state.census }
     }
 
     /// Number of blocks of values that had to make room since the last call.
     pub(super) fn take_dropped_values(&self) -> u64 {
-        self.state.lock().values.take_dropped()
+        std::mem::take(&mut self.state.lock().extras.dropped_values)
     }
 
     pub(super) fn is_relisting(&self) -> bool {
@@ -115,7 +117,7 @@ impl Listing {
             }
             position += 1;
         });
-        // The changes may have made values come or go.
+        // The changes may have made extras come or go.
         page.retain(|change| state.lists(&change.key()) == matches!(change, Change::Stored(_)));
         state.possibly.get_or_insert(level);
         state.next_page = next_page;
@@ -133,7 +135,7 @@ impl Listing {
 
     /// Passes every block to `each`, counts them anew, and takes the changes.
     fn scan(&self, state: &mut State, mut each: impl FnMut(&State, IndexKey)) -> Option<Vec<Change>> {
-        self.collect_values(state);
+        self.collect_extras(state);
         let mut census = Census::default();
         let changed = self.contents.cut(state.is_sampled(), &mut |key| {
             census.add(&key);
@@ -144,15 +146,15 @@ impl Listing {
         changes
     }
 
-    fn collect_values(&self, state: &mut State) {
+    fn collect_extras(&self, state: &mut State) {
         let contracts = Some(self.contents.value_contracts());
         if !state.is_sampled() || std::mem::replace(&mut state.collected, contracts) == contracts {
             return;
         }
-        state.values.clear();
-        self.contents.values(&mut |key| {
-            state.values.insert(key);
-            state.values.trim();
+        state.extras.clear();
+        self.contents.extras(&mut |key, extra| {
+            state.extras.insert(key, extra);
+            state.extras.trim();
         });
     }
 }
@@ -172,7 +174,7 @@ impl Held for Listing {
                 each(key);
             }
         });
-        for key in state.values.keys().filter(|key| !level.lists(key)).chain(level.markers()) {
+        for key in state.extras.keys().filter(|key| !level.lists(key)).chain(level.markers()) {
             each(key);
         }
         changes
@@ -186,7 +188,7 @@ impl State {
 
     /// Whether a block that is held is to be listed.
     fn lists(&self, key: &IndexKey) -> bool {
-        self.level.lists(key) || self.values.contains(key)
+        self.level.lists(key) || self.extras.contains(key)
     }
 
     fn may_be_listed_as_landmark(&self, key: &IndexKey) -> bool {
@@ -198,7 +200,7 @@ impl State {
         if !self.lists(&key) {
             return self.may_be_listed_as_landmark(&key).then_some(Change::Removed(key));
         }
-        let is_listed = self.surely.is_some_and(|surely| surely.lists(&key) || self.values.contains(&key));
+        let is_listed = self.surely.is_some_and(|surely| surely.lists(&key) || self.extras.contains(&key));
         (!is_listed).then_some(Change::Stored(key))
     }
 
@@ -209,18 +211,18 @@ impl State {
             return None;
         };
         let mut changes = Vec::new();
-        for (change, is_value) in changed {
+        for (change, extra) in changed {
             let counts = match change {
                 Change::Stored(key) => {
                     self.census.add(&key);
-                    if is_value {
-                        self.values.insert(key);
+                    if let Some(extra) = extra {
+                        self.extras.insert(key, extra);
                     }
                     self.lists(&key)
                 }
                 Change::Removed(key) => {
                     self.census.remove(&key);
-                    self.values.remove(&key) || self.may_be_listed_as_landmark(&key)
+                    self.extras.remove(&key) || self.may_be_listed_as_landmark(&key)
                 }
             };
             // Before the first page, there is nothing to change.
@@ -228,7 +230,7 @@ impl State {
                 changes.push(change);
             }
         }
-        changes.extend(self.values.trim().into_iter().filter(|key| !self.level.lists(key)).map(Change::Removed));
+        changes.extend(self.extras.trim().into_iter().filter(|key| !self.level.lists(key)).map(Change::Removed));
         Some(changes)
     }
 }

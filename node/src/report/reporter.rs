@@ -13,8 +13,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_index::Report;
 use weft_metadata_client::{Allowance, AllowanceRequest, MetadataClient, MetadataError};
-use weft_types::{Contract, EndpointId, EndpointSpec, HolderKey, ModelKey, NodeSpec, Tier};
+use weft_types::{BlockHash, Contract, EndpointId, EndpointSpec, HolderKey, ModelKey, NodeSpec, Tier};
 
+use super::Openings;
 use super::allowance::{Sampling, keep_asking};
 use super::comparison::{Compared, compare};
 use super::device::DeviceHeld;
@@ -82,6 +83,16 @@ pub(crate) struct ReporterHandle {
     commands: mpsc::Sender<Command>,
     changed: Arc<Notify>,
     pub(crate) gather: Arc<Gather>,
+    openings: Option<Arc<Openings>>,
+}
+
+/// What the reporter reports.
+pub(crate) struct Sources {
+    pub(crate) tiers: Tiers,
+    /// `None` without a disk tier.
+    pub(crate) openings: Option<Arc<Openings>>,
+    /// Notified whenever there is something to report.
+    pub(crate) changed: Arc<Notify>,
 }
 
 /// Timing of the reporter.
@@ -159,6 +170,13 @@ impl ReporterHandle {
         self.changed.notify_one();
     }
 
+    /// Notes that an engine has asked for a prompt, and got so many of its blocks.
+    pub(crate) fn note_load(&self, prompt: &[BlockHash], found: usize) {
+        if let Some(openings) = &self.openings {
+            openings.note(prompt, found);
+        }
+    }
+
     /// Leaves the roster, and stops the reporter.
     pub(crate) async fn leave(&self, within: Duration) {
         let (done, left) = oneshot::channel();
@@ -183,8 +201,7 @@ impl Reporter {
     pub(crate) fn spawn(
         metadata: MetadataClient,
         node: NodeSpec,
-        tiers: Tiers,
-        changed: Arc<Notify>,
+        Sources { tiers, openings, changed }: Sources,
         metrics: Metrics,
         terms: Terms,
         tasks: &Tasks,
@@ -196,7 +213,8 @@ impl Reporter {
         let (counts, counted) = watch::channel(None);
         let (answers, allowances) = watch::channel(None);
         tasks.spawn(keep_asking(metadata.clone(), counted, answers));
-        let disk = tiers.disk.map(|disk| DiskSide::new(disk, Arc::clone(&tiers.arenas)));
+        let disk = tiers.disk.zip(openings.clone());
+        let disk = disk.map(|(disk, openings)| DiskSide::new(disk, Arc::clone(&tiers.arenas), openings));
         let reporter = Self {
             metadata,
             node,
@@ -223,7 +241,7 @@ impl Reporter {
             unknown,
             tasks.stop.clone(),
         ));
-        ReporterHandle { commands, changed, gather }
+        ReporterHandle { commands, changed, gather, openings }
     }
 
     async fn run(
@@ -438,9 +456,12 @@ impl Reporter {
                 "listing one in so many blocks, for which the directory has room (`blocks_max` of the members)"
             );
         }
+        let values = allowance.map_or(u64::MAX, |allowance| allowance.values);
+        let openings = allowance.map_or(Allowance::OPENINGS_MAX, |allowance| allowance.openings);
+        self.metrics.openings_max.set(i64::try_from(openings).unwrap_or(i64::MAX));
         for holder in self.holders.all() {
             let level = levels.of(holder.tier);
-            holder.listing.allow(level, allowance.map_or(u64::MAX, |allowance| allowance.values));
+            holder.listing.allow(level, values, openings);
             self.metrics.listing_stride.with_label_values(&[holder.tier.as_str()]).set(level.stride().into());
         }
     }

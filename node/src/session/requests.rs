@@ -14,7 +14,7 @@ use weft_attach::{
     Reserve, Reserved, ReservedBlock, Revise, Source, ToEngine, ToNode,
 };
 use weft_store::{Arena, Ledger, PinnedBlock, Reservation};
-use weft_types::{ModelKey, PartId};
+use weft_types::{BlockHash, ModelKey, PartId};
 
 use super::identity::SessionIdentity;
 use super::{SessionError, Shared};
@@ -238,6 +238,7 @@ impl Engine {
             self.arena.pin_leading(&load.blocks).into_iter().map(|block| (block, Source::Host)).collect();
         let fetcher = shared.fetcher.as_ref().filter(|_| run.len() < load.blocks.len());
         let (Some(fetcher), Ok(permit)) = (fetcher, Arc::clone(&self.waiting_loads).try_acquire_owned()) else {
+            note_load(shared, &load.blocks, run.len());
             let blocks = loaded(shared, &self.arena, &self.ledger, run, counted, begun);
             return Some(ToEngine::Loaded(Loaded { blocks }));
         };
@@ -250,6 +251,7 @@ impl Engine {
         tokio::spawn(async move {
             let _permit = permit;
             fetcher.extend(&arena, load.owner, &load.blocks, &mut run, limits).await;
+            note_load(&shared, &load.blocks, run.len());
             let blocks = loaded(&shared, &arena, &ledger, run, counted, begun);
             send(&answers, ToEngine::Loaded(Loaded { blocks }), call).await;
         });
@@ -341,6 +343,7 @@ fn loaded_usable(
     counted: Option<usize>,
     begun: Instant,
 ) -> ToEngine {
+    note_load(shared, &search.blocks, search.matched);
     let arena = Arc::clone(&search.arena);
     let Hit { blocks, tails, matched } = search.finish();
     let bytes = &shared.metrics.loaded_bytes;
@@ -358,6 +361,13 @@ fn loaded_usable(
         tails: adopt(ledger, tails),
         matched: u32::try_from(matched).unwrap_or(u32::MAX),
     })
+}
+
+/// Tells the reporter where the part of a prompt begins that the engine will compute.
+fn note_load(shared: &Shared, prompt: &[BlockHash], found: usize) {
+    if let Some(reporter) = &shared.reporter {
+        reporter.note_load(prompt, found);
+    }
 }
 
 /// Hands pins to the engine, unless its session has ended.

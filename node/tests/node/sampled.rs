@@ -1,13 +1,15 @@
 //! Nodes whose directory has room for only a sample of their blocks, with a real member.
 
-use weft_index::Level;
+use std::time::Duration;
+
+use weft_index::{Change, Level, Report, ReportForm};
 use weft_metadata::Metadata;
 use weft_metadata_client::MetadataClient;
-use weft_node::{Config, Node};
+use weft_node::{Config, DiskAdmission, DiskConfig, Node};
 use weft_node_client::{LoadSource, NodeClient};
 use weft_service::telemetry::Telemetry;
 use weft_transport::{Fabric, Identity, Metrics, Profile};
-use weft_types::{BlockHash, HitRule, HolderKey, Tier};
+use weft_types::{BlockHash, ByteSize, HitRule, HolderKey, Incarnation, NodeSpec, Tier};
 
 use crate::fleet::Fleet;
 use crate::world::{DEADLINE, attach_config, bytes_of, eventually, hash, metric, store};
@@ -32,15 +34,32 @@ fn prompt(blocks: u16) -> Vec<BlockHash> {
     (1..=blocks).map(block).collect()
 }
 
+fn client(fleet: &Fleet, member: &Metadata, role: &str, name: &str) -> MetadataClient {
+    let pem = fleet.identity(role, name).read().unwrap();
+    let identity = Identity::from_pem(&pem.cert, &pem.key, &pem.ca).unwrap();
+    let metrics = Metrics::register(&prometheus::Registry::new());
+    let fabric = Fabric::bind("127.0.0.1:0".parse().unwrap(), Profile::Control, &identity, metrics).unwrap();
+    MetadataClient::new(fabric, vec![member.addr()])
+}
+
+/// Joins a node whose disk is sampled, and lists nothing.
+async fn join_sampled(client: MetadataClient, name: &str) {
+    let fabric = client.fabric().local_addr();
+    let incarnation = Incarnation::new(1);
+    let capacity = [Tier::Host, Tier::Disk].map(|tier| (tier, ByteSize::from_mib(16))).into();
+    let spec = NodeSpec { id: name.parse().unwrap(), incarnation, fabric, bulk: fabric, capacity, labels: [].into() };
+    let grant = client.join(&spec, DEADLINE).await.unwrap().grants.pop().unwrap();
+    let changes = Level::from(5).markers().map(Change::Stored).collect();
+    let form = ReportForm::default();
+    let report = Report { holder: grant.holder, generation: grant.generation, incarnation, number: 1, form, changes };
+    client.report(&[report], DEADLINE).await.unwrap();
+}
+
 impl Cluster {
     async fn start() -> Self {
         let fleet = Fleet::new();
         let member = fleet.real_group_with(|config| config.blocks_max = BLOCKS_MAX).await;
-        let pem = fleet.identity("admin", "operator").read().unwrap();
-        let identity = Identity::from_pem(&pem.cert, &pem.key, &pem.ca).unwrap();
-        let metrics = Metrics::register(&prometheus::Registry::new());
-        let fabric = Fabric::bind("127.0.0.1:0".parse().unwrap(), Profile::Control, &identity, metrics).unwrap();
-        let operator = MetadataClient::new(fabric, vec![member.addr()]);
+        let operator = client(&fleet, &member, "admin", "operator");
         let config = |number| Config { metadata: vec![member.addr()].into(), ..fleet.config(number) };
         let telemetry = Telemetry::for_tests();
         let writer = Node::bind(config(0), &telemetry).await.unwrap();
@@ -99,4 +118,50 @@ async fn tails_are_found_at_a_peer_that_does_not_list_them() {
 
     let hit = reader.load_usable(&blocks, DEADLINE).await;
     assert_eq!((hit.blocks.len(), hit.tails.len(), hit.matched), (99, 2, 100));
+}
+
+#[tokio::test]
+async fn a_prompt_without_a_landmark_is_found_on_one_of_many_disks_even_after_a_restart() {
+    let fleet = Fleet::new();
+    let member = fleet
+        .real_group_with(|config| {
+            config.blocks_max = 2 * BLOCKS_MAX;
+            config.node_lease = Duration::from_secs(600);
+        })
+        .await;
+    let operator = client(&fleet, &member, "admin", "operator");
+    for name in (0..9).map(|number| format!("other{number}")) {
+        join_sampled(client(&fleet, &member, "node", &name), &name).await;
+    }
+    let config = |number| Config { metadata: vec![member.addr()].into(), ..fleet.config(number) };
+    let disk = DiskConfig::new(fleet.path(0).join("disk"), ByteSize::from_mib(16));
+    let disk = Some(DiskConfig { admission: DiskAdmission::All, ..disk });
+    let mut with_disk = Config { disk, ..config(0) };
+    with_disk.drain.within = Duration::ZERO;
+    let telemetry = Telemetry::for_tests();
+    let writer = Node::bind(with_disk.clone(), &telemetry).await.unwrap();
+    let _reader = Node::bind(config(1), &Telemetry::for_tests()).await.unwrap();
+    let all = prompt(200);
+    let [asked, unasked] =
+        [&all[100..150], &all[150..]].map(|some| some.iter().step_by(2).copied().collect::<Vec<_>>());
+    let engine = fleet.engine(0, "e0").await;
+    assert!(engine.load(&asked, DEADLINE).await.is_empty());
+    for blocks in [&all[..100], &asked, &unasked] {
+        store(&engine, blocks).await;
+        assert_eq!(engine.load(blocks, DEADLINE).await.len(), blocks.len());
+    }
+    eventually(async || (metric(&telemetry, "weft_node_blocks", "disk") == 150.0).then_some(())).await;
+    let is_on_disk = async |block: &BlockHash| {
+        let found = operator.lookup(&[block.index_key()], DEADLINE).await.unwrap();
+        found.iter().any(|(grant, _)| grant.key.tier() == Tier::Disk)
+    };
+    let lists_only_the_opening = async || (is_on_disk(&asked[0]).await && !is_on_disk(&unasked[0]).await).then_some(());
+    eventually(lists_only_the_opening).await;
+
+    drop(engine);
+    writer.drain(DEADLINE).await;
+    let _writer = Node::bind(with_disk, &Telemetry::for_tests()).await.unwrap();
+    let reader = fleet.engine(1, "e1").await;
+    eventually(async || (reader.load(&asked, DEADLINE).await.len() == asked.len()).then_some(())).await;
+    assert!(reader.load(&unasked, DEADLINE).await.is_empty(), "without an opening, no node is asked");
 }

@@ -26,6 +26,8 @@ pub struct Census {
     pub by_level: [u64; Level::COUNT],
     /// Number of blocks of values that it lists although it is sampled.
     pub values: u64,
+    /// Number of openings that it lists although it is sampled: blocks with which the new part of a prompt began.
+    pub openings: u64,
 }
 
 /// The levels of a node's holders.
@@ -46,6 +48,13 @@ pub struct Allowance {
     pub most: Levels,
     /// Most blocks of values that a sampled holder may list.
     pub values: u64,
+    /// Most openings that a sampled disk may list.
+    pub openings: u64,
+}
+
+impl Allowance {
+    /// Most openings of a node: 512 Ki, one for 40 blocks of a full host.
+    pub const OPENINGS_MAX: u64 = 1 << 19;
 }
 
 impl Census {
@@ -64,7 +73,8 @@ impl Census {
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         let by_level = std::array::from_fn(|level| self.by_level[level].saturating_add(other.by_level[level]));
-        Self { by_level, values: self.values.saturating_add(other.values) }
+        let values = self.values.saturating_add(other.values);
+        Self { by_level, values, openings: self.openings.saturating_add(other.openings) }
     }
 
     /// Number of landmarks of a level.

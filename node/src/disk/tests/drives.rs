@@ -38,7 +38,14 @@ async fn a_drive_that_fails_costs_only_its_own_blocks() {
     world.devices[0].set_mode(FAILS);
     assert_eq!(world.load(&lost, LONG).await, 0);
     until(|| world.disk.drives[0].phase() == Phase::Aside).await;
-    assert_eq!((world.disk.phase(), world.disk.take_changes()), (Phase::Open, None));
+    assert_eq!((world.disk.phase(), listed(&world).len() > kept.len()), (Phase::Open, true));
+    // One that is written again at once is on no other drive meanwhile.
+    let again = *lost.last().unwrap();
+    spread(&world, &[again]).await;
+    kept.push(again);
+    let changes = world.disk.take_changes().expect("no repair is needed");
+    let is_lost = |change: &TierChange| matches!(change, TierChange::Removed(block) if lost.contains(block));
+    assert!(!changes.is_empty() && changes.iter().all(is_lost) && !changes.contains(&TierChange::Removed(again)));
     kept.sort_unstable();
     assert_eq!((listed(&world), world.load(&kept, LONG).await), (kept.clone(), kept.len()));
     spread(&world, &blocks[60..]).await;

@@ -6,24 +6,30 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
+use crate::report::extras::Extra;
 
-/// Blocks, each with whether it is of a value, and their changes.
+/// Blocks, each with whether it is an extra.
+type ByKey = BTreeMap<IndexKey, Option<Extra>>;
+
+/// Blocks and their changes.
 #[derive(Default)]
-struct Blocks(Mutex<(BTreeMap<IndexKey, bool>, Vec<Changed>)>);
+struct Blocks(Mutex<(ByKey, Vec<Changed>)>);
 
 impl Contents for Blocks {
-    fn take_changes(&self, with_values: bool) -> Option<Vec<Changed>> {
+    fn take_changes(&self, with_extras: bool) -> Option<Vec<Changed>> {
         let changes = std::mem::take(&mut self.0.lock().1);
-        Some(changes.into_iter().map(|(change, is_value)| (change, is_value && with_values)).collect())
+        Some(changes.into_iter().map(|(change, extra)| (change, extra.filter(|_| with_extras))).collect())
     }
 
-    fn cut(&self, with_values: bool, each: &mut dyn FnMut(IndexKey)) -> Option<Vec<Changed>> {
+    fn cut(&self, with_extras: bool, each: &mut dyn FnMut(IndexKey)) -> Option<Vec<Changed>> {
         self.0.lock().0.keys().copied().for_each(each);
-        self.take_changes(with_values)
+        self.take_changes(with_extras)
     }
 
-    fn values(&self, each: &mut dyn FnMut(IndexKey)) {
-        self.0.lock().0.iter().filter(|(_, is_value)| **is_value).map(|(key, _)| *key).for_each(each);
+    fn extras(&self, each: &mut dyn FnMut(IndexKey, Extra)) {
+        for (key, extra) in &self.0.lock().0 {
+            extra.iter().for_each(|extra| each(*key, *extra));
+        }
     }
 }
 
@@ -40,17 +46,17 @@ impl World {
         let listing = Listing::new(held.clone());
         let mut world = Self { blocks: held, listing, listed: HashSet::new(), random: StdRng::seed_from_u64(seed) };
         for _ in 0..blocks {
-            world.store(false);
+            world.store(None);
         }
         world.listing.restart();
         world
     }
 
-    fn store(&mut self, is_value: bool) -> IndexKey {
+    fn store(&mut self, extra: Option<Extra>) -> IndexKey {
         let key = IndexKey::from_bytes(self.random.random());
         let mut blocks = self.blocks.0.lock();
-        blocks.0.insert(key, is_value);
-        blocks.1.push((Change::Stored(key), is_value));
+        blocks.0.insert(key, extra);
+        blocks.1.push((Change::Stored(key), extra));
         key
     }
 
@@ -59,7 +65,7 @@ impl World {
         let mut blocks = self.blocks.0.lock();
         if let Some(key) = blocks.0.range(from..).next().map(|(key, _)| *key) {
             blocks.0.remove(&key);
-            blocks.1.push((Change::Removed(key), false));
+            blocks.1.push((Change::Removed(key), None));
         }
     }
 
@@ -86,18 +92,18 @@ impl World {
 }
 
 #[test]
-fn the_directory_follows_blocks_values_and_levels_without_a_repair() {
+fn the_directory_follows_blocks_extras_and_levels_without_a_repair() {
     for seed in 0..40 {
         let mut world = World::new(seed, 50);
         for _ in 0..30 {
             for _ in 0..20 {
-                let is_value = world.random.random_bool(0.2);
-                world.store(is_value);
+                let extra = [Extra::Value, Extra::Opening].get(world.random.random_range(0..6)).copied();
+                world.store(extra);
                 world.remove_any();
             }
             if world.random.random_bool(0.3) {
                 let level = Level::from(world.random.random_range(0..4));
-                world.listing.allow(level, world.random.random_range(0..30));
+                world.listing.allow(level, world.random.random_range(0..30), world.random.random_range(0..30));
             }
             world.report();
             world.assert_agrees();
@@ -110,10 +116,10 @@ fn the_directory_follows_blocks_values_and_levels_without_a_repair() {
 fn a_large_holder_is_listed_in_pages_and_a_new_level_costs_only_the_difference() {
     let mut world = World::new(1, PAGE_CHANGES + 1000);
     assert_eq!(world.report(), [PAGE_CHANGES, 1000]);
-    world.listing.allow(Level::from(5), 0);
+    world.listing.allow(Level::from(5), 0, 0);
     world.report();
     let before = world.listed.len();
-    world.listing.allow(Level::from(4), 0);
+    world.listing.allow(Level::from(4), 0, 0);
     let pages = world.report();
     // Besides the blocks: both markers, and the removal of the one before.
     assert_eq!(pages, [world.listed.len() - before + 3]);
@@ -123,7 +129,7 @@ fn a_large_holder_is_listed_in_pages_and_a_new_level_costs_only_the_difference()
 #[test]
 fn a_holder_that_begins_as_a_sample_reports_only_its_landmarks() {
     let mut world = World::new(1, 3200);
-    world.listing.allow(Level::from(5), 0);
+    world.listing.allow(Level::from(5), 0, 0);
     assert_eq!(world.report(), [world.listed.len()]);
     assert!((70..130).contains(&world.listed.len()), "{}", world.listed.len());
 }
@@ -131,9 +137,10 @@ fn a_holder_that_begins_as_a_sample_reports_only_its_landmarks() {
 #[test]
 fn old_values_make_room_for_new_ones() {
     let mut world = World::new(1, 0);
-    world.listing.allow(Level::MAX, 10);
+    world.listing.allow(Level::MAX, 10, 0);
     world.report();
-    let values: Vec<_> = (0..25).map(|_| world.store(true)).collect();
+    let values: Vec<_> = (0..25).map(|_| world.store(Some(Extra::Value))).collect();
+    world.store(Some(Extra::Opening));
     world.report();
     let listed: Vec<_> = values.iter().filter(|key| world.listed.contains(key)).copied().collect();
     assert_eq!(listed, values[15..]);

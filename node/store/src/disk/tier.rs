@@ -523,14 +523,14 @@ impl DiskTier {
         (cut, index.changes().take())
     }
 
-    /// Passes every block to `each`, but for those that come or go meanwhile. Locks the index in steps, and not while
-    /// `each` runs.
-    pub fn for_each(&self, mut each: impl FnMut(&BlockHash)) {
+    /// Passes every block and its contract to `each`, oldest first, but for those that come or go meanwhile. Locks the
+    /// index in steps, and not while `each` runs.
+    pub fn for_each(&self, mut each: impl FnMut(&BlockHash, Checksum)) {
         let segments = self.index.lock().written();
         for segment in segments {
             let records = self.index.lock().records(segment);
             for record in records.iter().filter(|record| record.is_found) {
-                each(&record.block);
+                each(&record.block, record.contract);
             }
         }
     }
@@ -547,15 +547,12 @@ impl DiskTier {
         self.index.lock().contract_of(block).is_some_and(|contract| contracts.contains(&contract))
     }
 
-    /// Passes the blocks of these contracts to `each`, oldest first, but for those that come or go meanwhile.
-    pub fn for_each_of(&self, contracts: &[Checksum], each: &mut dyn FnMut(&BlockHash)) {
-        let segments = self.index.lock().written();
-        for segment in segments {
-            let records = self.index.lock().records(segment);
-            for record in records.iter().filter(|record| record.is_found && contracts.contains(&record.contract)) {
-                each(&record.block);
-            }
-        }
+    /// Drops the blocks of a segment from the index, as changes, and returns how many there were. For a tier that is
+    /// given up: nothing is recorded on its device.
+    pub fn forget_segment(&self, segment: u32) -> usize {
+        let mut index = self.index();
+        let records = index.records(segment);
+        records.iter().filter(|record| record.is_found && index.remove(&record.block)).count()
     }
 
     /// Totals of the tier.

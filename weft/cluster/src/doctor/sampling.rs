@@ -16,7 +16,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Sparser than one in so many blocks, a noticeable part of the prompts is not found. As in `WeftDirectorySparse`.
 const fn stride_max(tier: Tier) -> u32 {
-    if matches!(tier, Tier::Disk) { 64 } else { 16 }
+    if matches!(tier, Tier::Disk) { 128 } else { 16 }
 }
 
 pub(super) async fn check(client: &MetadataClient) -> Finding {
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_sample_names_the_setting_and_a_sparse_one_is_poor() {
-        let findings = [32, 128].map(|stride| of_strides(&[(Tier::Host, 4), (Tier::Disk, stride)].into()));
+        let findings = [32, 256].map(|stride| of_strides(&[(Tier::Host, 4), (Tier::Disk, stride)].into()));
         assert_eq!(findings.each_ref().map(|finding| finding.state), [State::Good, State::Poor]);
         assert!(findings[0].seen.ends_with("`blocks_max` has no room for all: host 1 in 4, disk 1 in 32"));
     }

@@ -1,4 +1,4 @@
-//! The blocks of values that a sampled holder lists besides its landmarks: the newest ones, as far as there is room.
+//! The newest of some blocks, as far as there is room.
 
 use std::collections::HashMap;
 
@@ -12,22 +12,21 @@ const DROPPED_SHARE: usize = 16;
 
 /// A bounded set that drops its oldest keys.
 #[derive(Debug)]
-pub(super) struct NewestValues {
+pub(super) struct Newest {
     /// Each key with the number of its insertion.
     keys: HashMap<IndexKey, u64>,
     inserted: u64,
     max: usize,
-    dropped: u64,
 }
 
-impl Default for NewestValues {
+impl Default for Newest {
     fn default() -> Self {
-        Self { keys: HashMap::new(), inserted: 0, max: BLOCKS_MAX, dropped: 0 }
+        Self { keys: HashMap::new(), inserted: 0, max: BLOCKS_MAX }
     }
 }
 
-impl NewestValues {
-    /// Sets the bound, which the next [`NewestValues::trim`] applies.
+impl Newest {
+    /// Sets the bound, which the next [`Newest::trim`] applies.
     pub(super) fn allow(&mut self, max: u64) {
         self.max = usize::try_from(max).unwrap_or(usize::MAX).min(BLOCKS_MAX);
     }
@@ -51,13 +50,7 @@ impl NewestValues {
         let surplus = self.keys.len() - self.max + self.max / DROPPED_SHARE;
         let mut numbers: Vec<u64> = self.keys.values().copied().collect();
         let last = *numbers.select_nth_unstable(surplus - 1).1;
-        self.dropped += surplus as u64;
         self.keys.extract_if(|_, number| *number <= last).map(|(key, _)| key).collect()
-    }
-
-    /// Number of keys that were dropped since the last call.
-    pub(super) fn take_dropped(&mut self) -> u64 {
-        std::mem::take(&mut self.dropped)
     }
 
     pub(super) fn clear(&mut self) {
