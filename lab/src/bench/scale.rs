@@ -7,6 +7,7 @@
 mod found;
 mod host;
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use weft_index::PrefixIndex;
 use weft_route_sim::Workload;
 use weft_transport::Fabric;
-use weft_types::{Role, Tier};
+use weft_types::{BlockSize, Role, Tier};
 
 use self::host::{DISK_BLOCKS, HOST_BLOCKS, Host};
 use super::latencies::Latencies;
@@ -86,12 +87,14 @@ pub(crate) async fn run(args: ScaleArgs) -> anyhow::Result<()> {
     let blocks_max = args.blocks_max.unwrap_or((hosts * BLOCKS_PER_HOST).min(PrefixIndex::BLOCKS_MAX as u64));
     let workloads = args.workloads()?;
 
+    let prompt_blocks = prompt_blocks(&workloads);
+
     let few = hosts.div_ceil(10);
-    let mut small = Cluster::start(few, blocks_max * few / hosts).await?;
+    let mut small = Cluster::start(few, blocks_max * few / hosts, prompt_blocks).await?;
     let tenth = small.fill(blocks_max).await?;
     small.members.stop().await;
 
-    let mut cluster = Cluster::start(hosts, blocks_max).await?;
+    let mut cluster = Cluster::start(hosts, blocks_max, prompt_blocks).await?;
     let empty = cluster.failover().await?;
     let cost = cluster.fill(blocks_max).await?;
     let times = hosts as f64 / few as f64;
@@ -109,16 +112,18 @@ pub(crate) async fn run(args: ScaleArgs) -> anyhow::Result<()> {
         let in_memory = found::share(&mut cluster.hosts, leader, workload, Tier::Host, 2 * number).await?;
         let on_disk = found::share(&mut cluster.hosts, leader, workload, Tier::Disk, 2 * number + 1).await?;
         bars.push(Bar::value(format!("found_in_memory_{name}"), 100.0 * in_memory, "%").at_least(97.0));
-        bars.push(Bar::value(format!("found_on_disk_{name}"), 100.0 * on_disk, "%"));
+        bars.push(Bar::value(format!("found_on_disk_{name}"), 100.0 * on_disk, "%").at_least(97.0));
     }
     bars.push(Bar::value("failover_p50", cluster.failover().await?, "s").against(empty));
     let refused = cluster.members.settled(&cluster.operator).await?[0].refused_blocks;
     bars.push(Bar::value("refused", refused as f64, "blocks").at_most(0.0));
     let levels = cluster.hosts[0].levels;
+    let listed_openings = cluster.hosts[0].listed_openings();
     cluster.members.stop().await;
     let params = params(json!({
         "hosts": hosts, "blocks": hosts * (HOST_BLOCKS + DISK_BLOCKS), "blocks_max": blocks_max, "entries": cost.entries,
         "memory_stride": levels.memory.stride(), "disk_stride": levels.disk.stride(), "hosts_of_a_tenth": few,
+        "prompt_blocks": prompt_blocks, "listed_openings": listed_openings,
     }));
     super::finish("scale", Measured { params, bars }, &args.common)
 }
@@ -143,14 +148,14 @@ impl ScaleArgs {
 
 impl Cluster {
     /// Starts the members, and joins hosts that have not reported anything yet.
-    async fn start(hosts: u64, blocks_max: u64) -> anyhow::Result<Self> {
+    async fn start(hosts: u64, blocks_max: u64, prompt_blocks: u64) -> anyhow::Result<Self> {
         let members = Members::start(&params(json!({"node_lease": "1h", "blocks_max": blocks_max}))).await?;
         let operator = members.caller(Role::Admin, "operator")?;
         let leader = members.leader(&operator).await?;
         while members.status(&operator, leader).await?.blocks_max != blocks_max {
             sleep(PAUSE).await;
         }
-        let hosts = try_join_all((0..hosts).map(|number| Host::join(&members, number))).await?;
+        let hosts = try_join_all((0..hosts).map(|number| Host::join(&members, number, prompt_blocks))).await?;
         Ok(Self { members, operator, hosts })
     }
 
@@ -229,6 +234,18 @@ impl Cluster {
             }
         }
     }
+}
+
+/// Number of new blocks that a request of these workloads brings, on average.
+fn prompt_blocks(workloads: &[(String, Workload)]) -> u64 {
+    let mut tokens = 0;
+    let mut requests = 0;
+    for (_, workload) in workloads {
+        let blocks: HashSet<_> = workload.requests.iter().flat_map(|request| request.blocks.iter()).collect();
+        tokens += blocks.len() as u64 * u64::from(workload.block_tokens);
+        requests += workload.requests.len() as u64;
+    }
+    (tokens / u64::from(BlockSize::DEFAULT.get()) / requests.max(1)).clamp(1, DISK_BLOCKS)
 }
 
 /// The most memory that a process has had.

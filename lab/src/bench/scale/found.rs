@@ -1,7 +1,8 @@
 //! Replays a workload against the directory of full hosts: how much of what it reuses do nodes find?
 //!
 //! Each request goes to a random host, which is the worst case. That host looks for the blocks it lacks as a node does,
-//! with the real leader, and then holds the whole prompt in one tier. Leads answer from the bench's own books.
+//! with the real leader, and then holds the whole prompt in one tier. Leads answer from the bench's own books. The
+//! prompts are of any age on their disks: if these list only some of their openings, as many of the prompts have one.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -69,6 +70,9 @@ pub(super) async fn share(
         reusable += wanted;
         found += here;
         let level = hosts[me].levels.of(tier);
+        if tier == Tier::Disk && random.random_bool(hosts[me].listed_openings()) {
+            unreported[me].extend(chain.get(here));
+        }
         for block in request.blocks.iter() {
             seen.insert(*block);
             if held[me].insert(*block) {

@@ -24,36 +24,51 @@ pub(super) struct Host {
     pub(super) name: NodeId,
     pub(super) client: MetadataClient,
     pub(super) levels: Levels,
+    /// Number of prompts on its disk, each of which has an opening.
+    prompts: u64,
+    /// Number of openings that it may list.
+    openings: u64,
     /// The holder of each tier, with the number of its last report.
     holders: Vec<(HolderGrant, u64)>,
 }
 
 impl Host {
-    pub(super) async fn join(members: &Members, number: u64) -> anyhow::Result<Self> {
+    pub(super) async fn join(members: &Members, number: u64, prompt_blocks: u64) -> anyhow::Result<Self> {
         let name = format!("host-{number}");
         let client = MetadataClient::new(members.caller(Role::Node, &name)?, members.addrs());
         let mut spec = node(&name, 1)?;
         let sizes = [(Tier::Host, 1 << 40), (Tier::Disk, 30_000_000_000_000)];
         spec.capacity = sizes.map(|(tier, bytes)| (tier, ByteSize::from_bytes(bytes))).into();
         let holders = client.join(&spec, DEADLINE).await?.grants.into_iter().map(|grant| (grant, 0)).collect();
-        Ok(Self { name: spec.id, client, levels: Levels::default(), holders })
+        let prompts = DISK_BLOCKS / prompt_blocks;
+        Ok(Self { name: spec.id, client, levels: Levels::default(), prompts, openings: prompts, holders })
+    }
+
+    /// Share of the prompts on its disk whose openings it lists.
+    pub(super) fn listed_openings(&self) -> f64 {
+        self.openings as f64 / self.prompts as f64
     }
 
     pub(super) async fn ask_allowance(&mut self) -> anyhow::Result<()> {
-        let census = |blocks: u64| Census { by_level: std::array::from_fn(|level| blocks >> (level + 1)), values: 0 };
+        let census =
+            |blocks: u64| Census { by_level: std::array::from_fn(|level| blocks >> (level + 1)), ..Census::default() };
         let [host, disk, devices] = [HOST_BLOCKS, DISK_BLOCKS, 0].map(census);
+        let disk = Census { openings: self.openings, ..disk };
         let request = AllowanceRequest { node: self.name.clone(), host, disk, devices };
-        self.levels = self.client.allowance(&request, DEADLINE).await?.context("the leader gives no allowance")?.least;
+        let allowance = self.client.allowance(&request, DEADLINE).await?.context("the leader gives no allowance")?;
+        self.levels = allowance.least;
+        self.openings = self.prompts.min(allowance.openings);
         Ok(())
     }
 
-    /// Reports the landmarks of both tiers.
+    /// Reports the landmarks of both tiers, and the openings of the disk.
     pub(super) async fn fill(&mut self) -> anyhow::Result<()> {
-        for (tier, blocks) in [(Tier::Host, HOST_BLOCKS), (Tier::Disk, DISK_BLOCKS)] {
+        for (tier, blocks, openings) in [(Tier::Host, HOST_BLOCKS, 0), (Tier::Disk, DISK_BLOCKS, self.openings)] {
             let level = self.levels.of(tier);
             let place = self.holder(tier)?.0.holder.get() as usize;
             let landmarks = (0..blocks >> level.get()).map(|number| landmark(key(place, number), level));
-            let mut keys = level.markers().chain(landmarks).peekable();
+            let openings = (blocks..blocks + openings).map(|number| key(place, number)).filter(|key| !level.lists(key));
+            let mut keys = level.markers().chain(landmarks).chain(openings).peekable();
             while keys.peek().is_some() {
                 self.report(tier, &keys.by_ref().take(CHANGES).collect::<Vec<_>>()).await?;
             }
