@@ -22,6 +22,9 @@ use weft_store::disk::format::{
 };
 use weft_types::{BlockHash, Checksum, Owner};
 
+/// Age at which a pack is written although it is not full: 10 s. A node that is killed loses no more than that.
+pub(super) const LINGER: Duration = Duration::from_secs(10);
+
 /// Size at which a pack is full: 32 MiB. A request costs the same whatever its size, and each pack takes one more to
 /// read its table.
 pub(super) const PACK_BYTES: u64 = 32 << 20;

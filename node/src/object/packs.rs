@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use weft_store::disk::format::FooterEntry;
 use weft_types::{Checksum, IndexKey};
 
+use super::pack::{LINGER, PACK_BYTES, names_of};
 use super::tables::{BucketPlace, Tables};
 use crate::breaker::Breaker;
 
@@ -220,7 +221,7 @@ impl Packs {
     pub(super) fn beyond(&self, size: u64, again: bool) -> Vec<Arc<str>> {
         let mut bytes = self.bytes;
         let mut packs = self.packs.len();
-        let too_many = self.packs.iter().take_while(|(_, pack)| {
+        let too_many = self.by_age().take_while(|(_, pack)| {
             let over = bytes > size || packs > packs_max(size);
             bytes -= pack.bytes;
             packs -= 1;
@@ -233,12 +234,21 @@ impl Packs {
     /// The oldest packs that can be deleted, as many as have so many bytes.
     pub(super) fn oldest(&self, bytes: u64) -> Vec<Arc<str>> {
         let mut left = bytes;
-        let oldest = self.packs.iter().filter(|(name, _)| !self.deleting.contains(*name)).take_while(|(_, pack)| {
+        let oldest = self.by_age().filter(|(name, _)| !self.deleting.contains(*name)).take_while(|(_, pack)| {
             let is_needed = left > 0;
             left = left.saturating_sub(pack.bytes);
             is_needed
         });
         oldest.map(|(name, _)| Arc::clone(name)).collect()
+    }
+
+    /// The packs in the order in which they make room. A name says when its pack was begun, but one that did not fill took
+    /// blocks for [`LINGER`] after that, such as the heads of the newest values. So recent ones of these come last.
+    fn by_age(&self) -> impl Iterator<Item = (&Arc<str>, &Pack)> {
+        let recent = names_of(2 * LINGER);
+        let lingered = self.packs.range::<str, _>((Included(&*recent), Unbounded));
+        let others = self.packs.iter().filter(move |(name, pack)| ***name < *recent || pack.bytes >= PACK_BYTES);
+        others.chain(lingered.filter(|(_, pack)| pack.bytes < PACK_BYTES))
     }
 
     /// Whether the bucket has blocks for which the index has no room.
@@ -324,6 +334,17 @@ mod tests {
             assert_eq!(found(&packs), [None, Some("b".into()), Some("b".into())]);
             assert_eq!((packs.bytes(), packs.blocks()), (100, 2));
         }
+    }
+
+    #[test]
+    fn a_recent_pack_that_lingered_outlasts_full_ones_that_were_begun_later() {
+        let mut packs = Packs::new(u64::MAX);
+        let [old, heads, first, second] = [60, 3, 2, 1].map(|age| Arc::<str>::from(names_of(Duration::from_secs(age))));
+        for (name, bytes) in [(&old, 100), (&heads, 100), (&first, PACK_BYTES), (&second, PACK_BYTES)] {
+            packs.insert(name, bytes, &[]);
+        }
+        assert_eq!(packs.beyond(PACK_BYTES + 100, false), [old.clone(), first.clone()]);
+        assert_eq!(packs.oldest(u64::MAX), [old, first, second, heads]);
     }
 
     #[test]

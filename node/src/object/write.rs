@@ -16,16 +16,13 @@ use weft_types::{BlockHash, Checksum, IndexKey};
 use super::Objects;
 use super::failure::{describe, is_full};
 use super::listing::in_time;
-use super::pack::{PACK_BYTES, Pack, names_of};
+use super::pack::{LINGER, PACK_BYTES, Pack, names_of};
 use super::tables::BucketPlace;
 use crate::arenas::Arenas;
 use crate::disk::Disk;
 
 /// Most bytes waiting or being written: four packs. Blocks offered beyond that are not taken.
 pub(super) const WAITING_BYTES_MAX: u64 = 4 * PACK_BYTES;
-
-/// Age at which a pack is written although it is not full: 10 s. A node that is killed loses no more than that.
-const LINGER: Duration = Duration::from_secs(10);
 
 /// Interval at which packs are checked for that age.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
