@@ -178,7 +178,7 @@ wheel: setup ## build a Python wheel for tests in target/engines/wheel
 	$(ENGINES)/venv/bin/pip wheel --quiet --no-deps --config-settings programs=$(abspath $(ENGINES))/programs --wheel-dir $(ENGINES)/wheel ./connectors
 
 sim: setup ## run the deterministic simulation with thousands of seeds (SEEDS=…), or replay one (SEED=…)
-	$(if $(SEED),SEED=$(SEED) $(if $(STEPS),STEPS=$(STEPS)),SEEDS=$(SEEDS)) $(CARGO) test --locked --workspace --test seeds -- --nocapture
+	$(if $(SEED),SEED=$(SEED) $(if $(STEPS),STEPS=$(STEPS)),SEEDS=$(SEEDS)) CARGO_PROFILE_DEV_OPT_LEVEL=1 $(CARGO) test --locked -p weft-sim-tests --test seeds -- --nocapture
 
 chaos: setup fault-tools ## run a cluster of real processes under load, with random faults of networks, processes and disks (needs root; SEED=…, MINUTES=…, KINDS=…)
 	$(WEFT_FOR_TESTS) --bin weft-chaos
