@@ -48,7 +48,12 @@ profiled)
     # Functions that have changed since the profile was made are optimised normally, without a warning.
     exec "$@" -Cprofile-use=${0%/*}/router.profdata -Cllvm-args=-no-pgo-warn-mismatch
     ;;
-weft-node | weft-store | weft-metadata | weft-cluster | weft-lab | weft-route-sim | weft-kv-native | openraft | object_store)
+weft-cluster | weft-command | clap_builder | ratatui* | crossterm | indicatif | plotters* | toml* | rcgen | x509-parser | \
+    der-parser | asn1-rs | cudarc)
+    # They run when a program starts, or for an operator.
+    set -- "$@" -Copt-level=1
+    ;;
+weft-node | weft-store | weft-metadata | weft-lab | weft-route-sim | weft-kv-native | openraft | object_store)
     # They take long to optimise, and do next to nothing while the profile is made.
     [ -z "$into" ] || set -- "$@" -Copt-level=0
     ;;

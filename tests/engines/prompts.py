@@ -1,7 +1,7 @@
 """Records how a real vLLM tokenises requests: prompts.py [FOLDER]
 
 For every template in FOLDER/templates and every body below, FOLDER/prompts.json gets the token ids that vLLM's own renderer
-passes to its engine, or the error. The router has to get the same result: `cargo test -p weft-tokens --test prompts` compares
+passes to its engine, or the error. The router has to get the same result: `cargo test -p weft-tokens prompts::` compares
 them, and reads the folder from PROMPTS. By default, this script updates the test's own folder. Use another one to compare
 templates of public models.
 """

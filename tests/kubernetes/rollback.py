@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""Tests rollbacks that change the number of metadata members, on a real Kubernetes and under load. No request may fail, and after each
-the group has to accept a change.
+"""Tests rollbacks that change the number of metadata members, on a real Kubernetes and under load. No request may fail, and
+after each the group has to accept a change.
 
     tests/kubernetes/rollback.py [--image weft:dev]
 

@@ -1,7 +1,7 @@
 //! Speeds of common models on common GPUs, calculated from their published sizes and rates.
 //!
 //! The shares of these rates that engines reach, and the fixed times, are chosen so that the results match published
-//! measurements of vLLM and TensorRT-LLM. `tests/published.rs` has these measurements, with their sources.
+//! measurements of vLLM and TensorRT-LLM. `tests/model/published.rs` has these measurements, with their sources.
 
 use crate::Speeds;
 

@@ -287,6 +287,11 @@ impl Cluster {
             .stderr(log)
             .spawn()?;
         self.restarted.push((name.to_owned(), child));
+        if let Some(number) = name.strip_prefix("metadata-") {
+            // An operator's command fails at once if it names a member that does not listen yet.
+            let number = number.parse()?;
+            await_that("the member is up", || Ok(self.member(number).ok()))?;
+        }
         Ok(())
     }
 

@@ -1,6 +1,5 @@
-//! Builds what is under test, runs processes, and sends them signals.
+//! Finds what is under test, runs processes, and sends them signals.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -70,64 +69,39 @@ pub(crate) fn show_end(log: &Path) {
     }
 }
 
-/// The `weft` executable of this build. Rebuilds it if it is older than its sources.
+/// The `weft` executable of this build.
 ///
 /// # Panics
-/// It does not build.
+/// It is missing, or older than its sources.
 #[must_use]
 pub fn weft() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build("weft")).clone()
+    BUILT.get_or_init(|| built("weft")).clone()
 }
 
-/// The library of the Python module `weft_kv._native`. Rebuilds it if it is older than its sources.
+/// The library of the Python module `weft_kv._native`.
 ///
 /// # Panics
-/// It does not build.
+/// It is missing, or older than its sources.
 #[must_use]
 pub fn python_module() -> PathBuf {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build("libweft_kv_native.so")).clone()
+    built("libweft_kv_native.so")
 }
 
-/// Builds an artifact with the whole workspace, as the Makefile does: building a single package would select fewer
-/// features, and rebuild many dependencies. Uses the profile and target folder of this test, so that the artifact is
-/// never older than its sources.
-fn build(artifact: &str) -> PathBuf {
+/// An artifact of another package, which cargo does not build for this one's tests.
+fn built(artifact: &str) -> PathBuf {
     // <target>/<profile>/deps/<this test>
     let test = std::env::current_exe().expect("a test knows its executable");
-    let built = test.parent().and_then(Path::parent).expect("tests lie two folders deep");
-    let mut cargo = Command::new(env!("CARGO"));
-    // Remove the variables that cargo sets for this test's package: some build scripts depend on them (ring's does),
-    // and everything that depends on those would be rebuilt.
-    let is_of_package =
-        |name: &OsString| ["CARGO_MANIFEST_", "CARGO_PKG_"].iter().any(|of| name.to_string_lossy().starts_with(of));
-    for name in std::env::vars_os().map(|(name, _)| name).filter(is_of_package) {
-        _ = cargo.env_remove(name);
+    let artifact = test.parent().and_then(Path::parent).expect("tests lie two folders deep").join(artifact);
+    let modified = |file: &Path| fs::metadata(file).and_then(|file| file.modified()).ok();
+    let built = modified(&artifact);
+    assert!(built.is_some(), "{} is missing: run `make build`", artifact.display());
+    // Cargo lists the sources beside the artifact, as a rule of a Makefile.
+    let rule = fs::read_to_string(artifact.with_extension("d")).unwrap_or_default();
+    for source in rule.split_whitespace().filter(|word| word.ends_with(".rs")) {
+        assert!(modified(Path::new(source)) <= built, "{source} has changed: run `make build`");
     }
-    cargo.args([
-        "build",
-        "--quiet",
-        "--workspace",
-        "--lib",
-        "--bin",
-        "weft",
-        "--bin",
-        "weft-lab",
-        "--profile",
-        profile(built),
-    ]);
-    cargo.arg("--target-dir").arg(built.parent().expect("a profile's folder is in the target's"));
-    assert!(cargo.status().is_ok_and(|status| status.success()), "{artifact} does not build");
-    built.join(artifact)
-}
-
-/// The profile that a folder of the target folder belongs to. They have the same name, except for `dev`.
-fn profile(built: &Path) -> &str {
-    match built.file_name().and_then(|name| name.to_str()).expect("profiles have names of ASCII") {
-        "debug" => "dev",
-        name => name,
-    }
+    artifact
 }
 
 /// Runs a command to its end, and returns its status and output.

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot set its stage must fail")]
 
 mod actors;
+mod golden;
 mod leases;
 mod new_group;
 mod operators;

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic shows where a test failed")]
 #![expect(clippy::disallowed_methods, reason = "a fleet needs some instant to begin at; the clock is never read again")]
 
+mod admission;
 mod answers;
 mod by_its_turn;
 mod decisions;

@@ -4,7 +4,7 @@
 //! cargo run -p weft-tokens --example train_tokenizer -- weft/assets/sim-8b
 //! ```
 //!
-//! The same command writes the same bytes; `tests/shipped.rs` trains again and compares.
+//! The same command writes the same bytes; `tests/tokens/shipped.rs` trains again and compares.
 
 mod train;
 

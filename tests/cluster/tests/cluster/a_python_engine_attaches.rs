@@ -14,7 +14,7 @@ const PYTHON_MIN: &str = "import sys; sys.exit(sys.version_info < (3, 11))";
 #[test]
 fn a_python_engine_stores_and_loads() {
     if !Command::new("python3").args(["-c", PYTHON_MIN]).status().is_ok_and(|status| status.success()) {
-        eprintln!("not run: no python3 of version 3.11 or later on the path");
+        weft_service::testing::skipped("no python3 of version 3.11 or later on the path");
         return;
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap();

@@ -37,7 +37,6 @@ fn a_member_is_replaced_and_added_again_and_the_new_leader_is_removed() {
 
     // The replaced member starts with its old id and no data. It is not part of the group until it is added.
     cluster.start_again("metadata-2").unwrap();
-    await_that("member 2 is up", || Ok(cluster.member(2).ok())).unwrap();
     assert_eq!(ids(&cluster), [1, 3, 4]);
     cluster.operator(&["metadata", "add", "2", &cluster.member_addr(2)]).unwrap();
     assert_eq!(ids(&cluster), [1, 2, 3, 4]);

@@ -2,11 +2,12 @@
 //! from the remaining one. Nodes and engines join the new group by themselves.
 #![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
-use weft_cluster_tests::Cluster;
+use weft_cluster_tests::{Cluster, await_that};
 
 /// Starts the first member of a new group, and adds the others with empty data directories.
 fn begin_with(cluster: &mut Cluster, first: u64, others: [u64; 2]) {
     cluster.start_again(&format!("metadata-{first}")).unwrap();
+    await_that("the first member leads", || Ok((cluster.member(first)?["state"] == "leader").then_some(()))).unwrap();
     for other in others {
         cluster.start_again(&format!("metadata-{other}")).unwrap();
         cluster.operator(&["metadata", "add", &other.to_string(), &cluster.member_addr(other)]).unwrap();

@@ -1,0 +1,4 @@
+//! Tests of the engine model.
+
+mod engine;
+mod published;

@@ -1,0 +1,5 @@
+//! Tests of simulated fleets.
+
+mod pauses;
+mod random_fleets;
+mod runs;

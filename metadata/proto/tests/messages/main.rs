@@ -1,0 +1,5 @@
+//! Tests of the metadata service's messages.
+
+mod golden;
+mod golden_accounts;
+mod rubbish;

@@ -1,0 +1,4 @@
+//! Tests of compressed blocks.
+
+mod golden;
+mod round_trip;

@@ -1,0 +1,4 @@
+//! Tests of engines' KV events.
+
+mod forms;
+mod residency;

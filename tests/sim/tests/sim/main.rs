@@ -1,0 +1,7 @@
+//! Tests of a simulated cluster.
+
+mod half_made;
+mod replays;
+mod seeds;
+mod stranded;
+mod twins;

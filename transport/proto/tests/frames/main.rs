@@ -1,0 +1,4 @@
+//! Tests of frames and transfer sessions.
+
+mod golden;
+mod sessions;
