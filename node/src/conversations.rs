@@ -21,6 +21,9 @@ use weft_types::{
 use self::announced::Announced;
 use self::log::Log;
 
+/// Most memory that conversations take.
+pub(crate) const MEMORY_MAX: usize = announced::BYTES_MAX + log::BYTES_MAX;
+
 /// Most routers' requests that wait for an engine: a quarter of the streams of a connection. Further ones are answered at
 /// once, and their routers ask again when the response begins.
 const WAITING_MAX: usize = 64;

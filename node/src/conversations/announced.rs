@@ -8,7 +8,7 @@ use weft_attach::BLOCKS_PER_MESSAGE_MAX;
 use weft_types::{BlockHash, Conversation, EnginePrompt, RequestTag};
 
 /// Most memory: for 50 million tokens, several times what the engines of a host run at once. Then the oldest are dropped.
-const BYTES_MAX: usize = 32 << 20;
+pub(super) const BYTES_MAX: usize = 32 << 20;
 /// How long a request that has ended waits for its router. One that has tokenised the prompt itself says nothing.
 const ENDED_FOR: Duration = Duration::from_secs(5);
 

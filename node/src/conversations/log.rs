@@ -6,7 +6,7 @@ use std::sync::Arc;
 use weft_types::{Conversation, FindRequest};
 
 /// Most memory: for some 80 million tokens, ten times what a TiB holds of a small model. Then the oldest are dropped.
-const BYTES_MAX: usize = 64 << 20;
+pub(super) const BYTES_MAX: usize = 64 << 20;
 
 /// The conversations, by ascending numbers.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@
 //! host has less, or a control group allows less. If the node itself has less, it would be noticed when an engine
 //! attaches.
 
-use weft_attach::can_populate;
+use weft_attach::{Description, can_populate};
 use weft_types::ByteSize;
 
 use super::indexes::{self, Indexes};
@@ -13,7 +13,7 @@ use super::tiers::for_engines;
 use super::{BindError, cgroup};
 use crate::config::Config;
 use crate::report::Openings;
-use crate::{disk, object, resp, serve};
+use crate::{conversations, disk, object, resp, serve};
 
 /// Memory that the node takes without any optional parts, in addition to host memory: some 30 MiB, and more when it
 /// is busy.
@@ -24,6 +24,10 @@ const HOST_INDEX_SHARE: u64 = 2048;
 
 /// Least memory that is counted for that index.
 const HOST_INDEX_BYTES_MIN: u64 = 16 << 20;
+
+/// Without huge pages, the kernel takes one in so many bytes of host memory: for each page of 4 KiB, 8 bytes in the node's
+/// page tables, and 9 in the index of shared memory.
+const PAGE_TABLES_SHARE: u64 = 240;
 
 /// Regions have whole huge pages.
 const HUGE_PAGE: u64 = 2 << 20;
@@ -51,8 +55,7 @@ pub(super) fn check(config: &Config) -> Result<Indexes, BindError> {
     if asked > total {
         return Err(BindError::HostMemory { asked, total });
     }
-    let region = config.contract_memory.unwrap_or(left).bytes();
-    let huge = on_huge_pages(cgroup::huge_pages(), region, asked.bytes() - left.bytes());
+    let huge = reserved(config);
     let beside = beside(config, Indexes::least(config));
     let mut spare = u64::MAX;
     if let Some((limit, group)) = cgroup::tightest() {
@@ -75,14 +78,37 @@ pub(super) fn check(config: &Config) -> Result<Indexes, BindError> {
     }
 }
 
+/// Bytes of reserved huge pages that the node may use.
+fn reserved(config: &Config) -> u64 {
+    let left = for_engines(config);
+    let region = config.contract_memory.unwrap_or(left).bytes();
+    on_huge_pages(cgroup::huge_pages(), region, config.host_memory.bytes() - left.bytes())
+}
+
+/// Memory of page tables for so many bytes on small pages, and of the tables about prompts.
+///
+/// Most nodes take little of it, and earlier releases did not count it. So a limit without room for it neither keeps a
+/// node from starting, nor shrinks the indexes of what it has stored.
+fn tables(on_small_pages: u64) -> u64 {
+    let about_prompts = (Description::MEMORY_MAX + conversations::MEMORY_MAX) as u64;
+    (on_small_pages / PAGE_TABLES_SHARE).next_multiple_of(1 << 20) + about_prompts
+}
+
 /// Logs how much memory the node may take, and whether its limit leaves the indexes less than they could use.
 pub(super) fn log_needs(config: &Config, indexes: Indexes) {
-    let in_all = |indexes| ByteSize::from_bytes(config.host_memory.bytes() + sum(&beside(config, indexes)));
+    let huge = if can_populate() { reserved(config).min(config.host_memory.bytes()) } else { 0 };
+    let tables = tables(config.host_memory.bytes() - huge);
+    let in_all = |indexes| ByteSize::from_bytes(config.host_memory.bytes() + tables + sum(&beside(config, indexes)));
     let mib = |bytes: u64| ByteSize::from_mib(bytes >> 20);
     let memory = in_all(indexes);
     tracing::info!(%memory, disk_index = %mib(indexes.disk), object_index = %mib(indexes.object),
         "the node takes at most this much memory");
     let wanted = Indexes::wanted(config);
+    if let Some((limit, _)) = cgroup::tightest().filter(|(limit, _)| memory.bytes() - huge > limit.bytes()) {
+        tracing::warn!(%limit, needed = %mib(in_all(wanted).bytes() - huge),
+            "the memory limit leaves too little for page tables and the tables about prompts, so the kernel may kill the \
+             node once it is full: raise the limit, or lower host_memory");
+    }
     if indexes != wanted {
         tracing::info!(needed = %in_all(wanted),
             "the memory limit leaves the indexes less than their default: small blocks may not fill the tiers");
@@ -207,10 +233,10 @@ mod tests {
             [(32, 1, 16, 16), (32, 1, 2048, 10_240), (1024, 8, 28_672, 102_400), (2048, 24, 1024, 1024)]
         {
             // `weft.overhead` in charts/weft/templates/_helpers.tpl, in MiB.
-            let chart = 1984 + host / 2 + 64 * drives as u64 + disk / 4 + (object / 4).min(8192);
+            let chart = 1888 + host * 1024 / 208 + 64 * drives as u64 + disk / 4 + (object / 4).min(8192);
             let config = with_all(host, drives, disk, object);
             let beside = beside(&config, Indexes::wanted(&config));
-            assert!(sum(&beside) <= chart << 20, "{chart} MiB: {beside:?}");
+            assert!(sum(&beside) + tables(host << 30) <= chart << 20, "{chart} MiB: {beside:?}");
         }
     }
 
