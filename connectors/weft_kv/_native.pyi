@@ -106,6 +106,15 @@ class Lookup:
     @property
     def matched(self) -> int:
         """Leading blocks that exist anywhere, with or without tails: 0 before the answer, and after the release."""
+    @property
+    def stored(self) -> int:
+        """Leading blocks of the prompt, with the skipped ones, that the node has in one of its tiers."""
+    @property
+    def has_room(self) -> bool:
+        """Whether the node can take the skipped blocks that it lacks without evicting others."""
+    @property
+    def tiers(self) -> list[str]:
+        """Where each pinned block has come from: ``host``, ``disk``, ``peer`` or ``object``."""
     def copy_into(self, out: Buffer, first: int, count: int) -> int:
         """Copy ``count`` blocks from number ``first`` on into ``out``, a row for each. Returns how many were copied."""
     def release(self) -> None:
@@ -140,8 +149,11 @@ class Client:
         """Why it has never been attached; ``None`` once it has."""
     def lookup(self, blocks: Iterable[bytes], deadline: float) -> Lookup:
         """Pin the longest leading run of ``blocks``, within ``deadline`` seconds. Returns at once."""
-    def lookup_usable(self, blocks: Iterable[bytes], deadline: float) -> Lookup:
-        """As ``lookup``, for ``blocks`` from token 0: pin the longest prefix that has the contract's tails, and these."""
+    def lookup_usable(self, blocks: Iterable[bytes], deadline: float, *, skip: int = 0) -> Lookup:
+        """As ``lookup``, for ``blocks`` from token 0: pin the longest prefix that has the contract's tails, and these.
+
+        ``skip``: leading blocks that the engine has. They count as used, but are not fetched; the lookup begins after them.
+        """
     def load(self, blocks: Iterable[bytes], out: Buffer, deadline: float) -> int:
         """Load the longest leading run of ``blocks`` into ``out``, a row for each. Returns how many were loaded."""
     def store(self, blocks: Iterable[bytes], rows: Buffer) -> Stored:
@@ -153,10 +165,10 @@ class Client:
         """
     def store_pieces(self, blocks: Iterable[bytes], pieces: Sequence[tuple[int, int]]) -> Stored:
         """Store those of ``blocks`` that the node lacks, from the engine's own memory: see ``load_pieces``."""
-    def extend(self, blocks: Iterable[bytes], stored: int) -> int:
+    def extend(self, blocks: Iterable[bytes], stored: int, *, end: int | None = None) -> int:
         """Call before a prefix is stored beyond its first ``stored`` blocks. The node then evicts its end before its front.
 
-        Returns how many of ``blocks`` the node has slots for. Never waits.
+        Returns how many of ``blocks`` the node has slots for. Never waits. With ``end``, only so many of them count.
         """
     def announce_prompt(self, tag: str, tokens: int, blocks: Iterable[bytes], *, stored: bool) -> None:
         """Announce the prompt of a request with a router's ``tag``. ``stored``: the engine stores its blocks at once."""
@@ -239,7 +251,15 @@ class GpuCopier:
     """
 
     def __new__(
-        cls, device: int, layers: Sequence[int], *, blocks: int, block_bytes: int, stride_bytes: int, ratio: int
+        cls,
+        device: int,
+        layers: Sequence[int],
+        *,
+        blocks: int,
+        block_bytes: int,
+        stride_bytes: int,
+        ratio: int,
+        pinned_bytes: int = ...,
     ) -> GpuCopier:
         """``layers``: address of block 0 of each. ``ratio`` blocks make one of weft's. Raises if the GPU has no such cache."""
     def pin(self, client: Client) -> bool:
@@ -255,3 +275,45 @@ class GpuCopier:
         """
     def store(self, client: Client, hashes: Iterable[bytes], blocks: Sequence[int], *, after: int) -> Stored:
         """Store those that the node lacks, from ``blocks`` of the engine, after an event. Returns when they are stored."""
+
+class Permit:
+    """The right to copy some pages of an engine, which ``with`` uses. That raises ``CancelledError`` once it is revoked."""
+
+    def __enter__(self) -> None: ...
+    def __exit__(self, *exception: object) -> None: ...
+    def revoke(self) -> None:
+        """Let no further use begin."""
+    @property
+    def revoked(self) -> bool:
+        """Whether it was revoked."""
+    @property
+    def in_use(self) -> bool:
+        """Whether pages are being copied."""
+    def wait(self) -> None:
+        """Wait until it is not in use."""
+
+class PageCopier:
+    """As ``GpuCopier``, for layers with pages of any size, also in host memory. Safe from any thread.
+
+    A row is the number of a slot's layout, and the engine's pages for it. Page 0 stands for one that is not copied.
+    """
+
+    def __new__(
+        cls,
+        device: int | None,
+        layouts: Sequence[Sequence[tuple[int, int, int, int, int]]],
+        *,
+        pages: int,
+        slot_bytes: int,
+        pinned_bytes: int,
+    ) -> PageCopier:
+        """A layout is the runs of a slot: address, bytes and stride of a layer's pages; the first of a row's pages, and how many.
+
+        Without a ``device``, addresses are host memory, which has to stay valid.
+        """
+    def load(self, lookup: Lookup, first: int, rows: Sequence[tuple[int, Sequence[int]]], *, after: int) -> int:
+        """Copy the slots of a lookup from number ``first`` on into rows, after an event. Returns how many are copied."""
+    def store(
+        self, client: Client, hashes: Iterable[bytes], rows: Sequence[tuple[int, Sequence[int]]], permit: Permit, *, after: int
+    ) -> Stored:
+        """Store those that the node lacks, from a row each, after an event. The permit is not used while the node answers."""

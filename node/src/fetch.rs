@@ -186,7 +186,21 @@ impl Fetcher {
         run: &mut Vec<(PinnedBlock, Source)>,
         limits: Limits,
     ) {
-        self.extend_hinted(arena, owner, prefix, run, limits, Vec::new()).await;
+        self.extend_by(arena, owner, prefix, run, limits, Clues::default()).await;
+    }
+
+    /// Like [`Fetcher::extend`], for the `rest` of a prompt. The blocks `before` it lead to peers that list a sample.
+    pub(crate) async fn extend_after(
+        self: &Arc<Self>,
+        arena: &Arc<Arena>,
+        owner: Owner,
+        before: &[BlockHash],
+        rest: &[BlockHash],
+        run: &mut Vec<(PinnedBlock, Source)>,
+        limits: Limits,
+    ) {
+        let clues = Clues { trail: leads::trail(&[], before), ..Clues::default() };
+        self.extend_by(arena, owner, rest, run, limits, clues).await;
     }
 
     /// Like [`Fetcher::extend`], with peers that are expected to have the whole prefix (`hinted`): the first flight
@@ -198,7 +212,19 @@ impl Fetcher {
         prefix: &[BlockHash],
         run: &mut Vec<(PinnedBlock, Source)>,
         limits: Limits,
-        mut hinted: Vec<(NodeId, SocketAddr)>,
+        hinted: Vec<(NodeId, SocketAddr)>,
+    ) {
+        self.extend_by(arena, owner, prefix, run, limits, Clues { hinted, ..Clues::default() }).await;
+    }
+
+    async fn extend_by(
+        self: &Arc<Self>,
+        arena: &Arc<Arena>,
+        owner: Owner,
+        prefix: &[BlockHash],
+        run: &mut Vec<(PinnedBlock, Source)>,
+        limits: Limits,
+        Clues { mut hinted, trail }: Clues,
     ) {
         let missing = u32::try_from(prefix.len() - run.len()).unwrap_or(u32::MAX);
         let begun = Instant::now();
@@ -217,7 +243,7 @@ impl Fetcher {
             // The flight that fetches the next block may give it up while peers are asked for others. Waiting for
             // `before` then returns at once, and the loop looks for the block again.
             let before = self.flights.of(&prefix[next]);
-            let clues = (&prefix[..next], std::mem::take(&mut hinted));
+            let clues = (&prefix[..next], Clues { hinted: std::mem::take(&mut hinted), trail: trail.clone() });
             self.fetch_from_peers(arena, owner, rest, asked_ahead, limits, clues);
             let flight = self.flights.of(&prefix[next]).or(before).or_else(|| {
                 self.read_from_objects(arena, owner, rest, asked_ahead, limits);
@@ -285,7 +311,7 @@ impl Fetcher {
         rest: &[BlockHash],
         asked: &mut [Asked],
         limits: Limits,
-        (before, hinted): (&[BlockHash], Vec<(NodeId, SocketAddr)>),
+        (before, Clues { hinted, trail }): (&[BlockHash], Clues),
     ) {
         if self.remote.is_none() {
             return;
@@ -313,7 +339,7 @@ impl Fetcher {
         let fetcher = Arc::clone(self);
         let arena = Arc::clone(arena);
         let span = rest[first..=last].to_vec();
-        let clues = Clues { hinted, trail: leads::trail(&leads::trail(&[], before), &rest[..first]) };
+        let clues = Clues { hinted, trail: leads::trail(&leads::trail(&trail, before), &rest[..first]) };
         let wanted = claimed.into_iter().map(|at| at - first).collect();
         self.tasks.spawn(async move {
             let _permit = permit;

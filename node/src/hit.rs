@@ -15,7 +15,7 @@ use weft_types::{BlockHash, HitRule};
 pub(crate) struct HitSearch {
     pub(crate) arena: Arc<Arena>,
     pub(crate) rule: HitRule,
-    /// The prompt, from token 0.
+    /// The prompt, from the first block that the engine lacks.
     pub(crate) blocks: Vec<BlockHash>,
     /// Number of leading blocks that are known to exist, here or elsewhere.
     pub(crate) matched: usize,

@@ -9,6 +9,7 @@
 
 mod handshake;
 mod identity;
+mod load;
 mod off;
 mod refusals;
 mod requests;

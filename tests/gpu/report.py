@@ -12,8 +12,8 @@ def table(found: dict) -> str:
             continue
         missed = " below the goal" if bar["held"] is False else ""
         lines.append(f"  {bar['id']:42} {bar['value']:8.2f} {bar['ratio']:12.0%}{missed}")
-    pinning = next(bar["value"] for bar in found["copies"]["bars"] if bar["id"] == "pin")
-    lines.append(f"pinning takes {pinning:.3f} s a GB")
+    bars = {bar["id"]: bar["value"] for bar in found["copies"]["bars"]}
+    lines.append(f"pinning a GB takes {bars['pin']:.3f} s, and {bars['pin_gpu_memory']:.2f} MB of the GPU")
     lengths = list(first["milliseconds"])
     lines.append(f"\n{'time to the first token, ms (median)':36}" + "".join(f"{length + ' tokens':>14}" for length in lengths))
     for place in first["milliseconds"][lengths[-1]]:

@@ -157,9 +157,11 @@ impl Client {
     }
 
     /// As `lookup`, for `blocks` from token 0: pins the longest prefix that has the tails of the contract, and these.
-    fn lookup_usable(&self, blocks: &Bound<'_, PyAny>, deadline: f64) -> PyResult<Lookup> {
+    /// The lookup begins after the first `skip` blocks, which the engine has.
+    #[pyo3(signature = (blocks, deadline, *, skip=0))]
+    fn lookup_usable(&self, blocks: &Bound<'_, PyAny>, deadline: f64, skip: usize) -> PyResult<Lookup> {
         let deadline = duration(deadline)?;
-        self.begin_lookup(blocks, move |client, blocks| async move { client.load_usable(&blocks, deadline).await })
+        self.begin_lookup(blocks, move |client, blocks| async move { client.load_after(&blocks, skip, deadline).await })
     }
 
     /// Loads the longest leading run of `blocks` into `out`, a buffer of as many rows, within `deadline` seconds.
@@ -233,9 +235,15 @@ impl Client {
 
     /// Has to be called before a prefix is stored beyond its first `stored` blocks: the node then evicts the prefix's
     /// end before its front. Returns how many of `blocks` the node has slots for. Never waits.
-    fn extend(&self, blocks: &Bound<'_, PyAny>, stored: usize) -> PyResult<usize> {
-        let blocks = hashes::from_python(blocks)?;
-        Ok(self.if_attached().map_or(0, |client| client.extend(&blocks, stored)))
+    /// With `end`, only so many of them count, and they are rarely read.
+    #[pyo3(signature = (blocks, stored, *, end=None))]
+    fn extend(&self, blocks: &Bound<'_, PyAny>, stored: usize, end: Option<usize>) -> PyResult<usize> {
+        let Some(end) = end else {
+            let blocks = hashes::from_python(blocks)?;
+            return Ok(self.if_attached().map_or(0, |client| client.extend(&blocks, stored)));
+        };
+        let front = || hashes::from_python(blocks).into_iter().flatten().take(stored).collect();
+        Ok(self.if_attached().map_or(0, |client| client.extend_lazily(end, stored, front)))
     }
 
     /// Announces the prompt of a request with a router's `tag`: its number of tokens, and its full blocks. `stored`: the

@@ -6,7 +6,7 @@
 
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
-use weft_gpu::{Cache, Copier, EngineEvent, Gpu, GpuError, Layer, Pages, Row};
+use weft_gpu::{Cache, Copier, EngineEvent, Gpu, GpuError, Layer, PINNED_BYTES_MAX, Pages, Row};
 
 use crate::client::{Client, Stored};
 use crate::hashes;
@@ -26,7 +26,8 @@ impl GpuCopier {
     /// begin `stride_bytes` apart; `ratio` of them make one of weft's. Raises when there is no such device, or the
     /// cache is not on it.
     #[new]
-    #[pyo3(signature = (device, layers, *, blocks, block_bytes, stride_bytes, ratio))]
+    #[pyo3(signature = (device, layers, *, blocks, block_bytes, stride_bytes, ratio, pinned_bytes=PINNED_BYTES_MAX))]
+    #[expect(clippy::too_many_arguments, reason = "they are keyword arguments in Python")]
     fn new(
         py: Python<'_>,
         device: u32,
@@ -35,15 +36,11 @@ impl GpuCopier {
         block_bytes: usize,
         stride_bytes: u64,
         ratio: usize,
+        pinned_bytes: u64,
     ) -> PyResult<Self> {
         let layers: Vec<_> = layers.into_iter().map(|address| Layer { address }).collect();
-        let copier = py.detach(|| {
-            let gpu = Gpu::open(device)?;
-            tracing::info!(device, name = gpu.found().name, batches = gpu.batches(), "copies to and from the GPU");
-            let pages = Pages { count: blocks, bytes: block_bytes, stride: stride_bytes };
-            Copier::new(Cache::new(&gpu, &layers, pages, ratio)?)
-        });
-        Ok(Self { copier: copier.map_err(raised)? })
+        let pages = Pages { count: blocks, bytes: block_bytes, stride: stride_bytes };
+        Ok(Self { copier: py.detach(|| open(device, pinned_bytes, |gpu| Cache::new(gpu, &layers, pages, ratio)))? })
     }
 
     /// Registers the memory that is shared with the node, as far as that has it, and waits for it: 0.1 s a GB. Returns
@@ -74,7 +71,7 @@ impl GpuCopier {
             let Some(block) = pinned.first() else { return Ok(0) };
             let rows: Vec<_> = rows.into_iter().zip(pinned.iter().map(|block| &**block)).collect();
             self.copier.load(block.region(), &rows, event(after)).map_err(raised)?;
-            Ok(rows.iter().map(|(row, _)| row.pages.len()).sum())
+            Ok(rows.iter().map(|(row, _)| row.pages.iter().flatten().count()).sum())
         })
     }
 
@@ -116,6 +113,17 @@ impl GpuCopier {
     }
 }
 
+/// A copier for a cache on this device.
+pub(crate) fn open(
+    device: u32,
+    pinned_bytes: u64,
+    cache: impl FnOnce(&Gpu) -> Result<Cache, GpuError>,
+) -> PyResult<Copier> {
+    let gpu = Gpu::open(device).map_err(raised)?;
+    tracing::info!(device, name = gpu.found().name, batches = gpu.batches(), "copies to and from the GPU");
+    Ok(cache(&gpu).and_then(Copier::new).map_err(raised)?.with_pinned_bytes_max(pinned_bytes))
+}
+
 /// Groups the engine's blocks by weft's, `ratio` for each. The first group lacks the `skip` blocks before it.
 fn rows(blocks: &[u32], skip: usize, ratio: usize) -> PyResult<Vec<Row>> {
     if skip >= ratio {
@@ -124,18 +132,18 @@ fn rows(blocks: &[u32], skip: usize, ratio: usize) -> PyResult<Vec<Row>> {
         )));
     }
     let (front, rest) = blocks.split_at(blocks.len().min(ratio - skip));
-    let first = (!front.is_empty()).then(|| Row { skip, pages: front.to_vec() });
-    let others = rest.chunks(ratio).map(|pages| Row { skip: 0, pages: pages.to_vec() });
+    let first = (!front.is_empty()).then(|| Row::new(skip, front));
+    let others = rest.chunks(ratio).map(|pages| Row::new(0, pages));
     Ok(first.into_iter().chain(others).collect())
 }
 
 /// PyTorch's event of this number; `None` for 0.
-fn event(number: usize) -> Option<EngineEvent<'static>> {
+pub(crate) fn event(number: usize) -> Option<EngineEvent<'static>> {
     // SAFETY: an event of PyTorch's, as the caller promises.
     (number != 0).then(|| unsafe { EngineEvent::from_raw(number) })
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn raised(error: GpuError) -> PyErr {
+pub(crate) fn raised(error: GpuError) -> PyErr {
     PyRuntimeError::new_err(error.to_string())
 }

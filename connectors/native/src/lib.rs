@@ -27,6 +27,8 @@ mod hashes;
 mod identity;
 mod lookup;
 mod off;
+mod page_copier;
+mod permit;
 mod pieces;
 mod tier_feed;
 mod values;
@@ -52,6 +54,10 @@ mod _native {
     use crate::identity::Identity;
     #[pymodule_export]
     use crate::lookup::Lookup;
+    #[pymodule_export]
+    use crate::page_copier::PageCopier;
+    #[pymodule_export]
+    use crate::permit::Permit;
     #[pymodule_export]
     use crate::tier_feed::TierFeed;
     #[pymodule_export]

@@ -8,7 +8,7 @@ use parking_lot::{Condvar, Mutex};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use tokio::task::AbortHandle;
-use weft_node_client::{LoadedBlock, LoadedPrefix};
+use weft_node_client::{LoadSource, LoadedBlock, LoadedPrefix};
 
 use crate::buffer::Writable;
 
@@ -39,15 +39,17 @@ struct State {
     /// Only pinned: ranks look up their own slots.
     _tails: Vec<LoadedBlock>,
     matched: usize,
+    stored: usize,
+    has_room: bool,
 }
 
 impl PendingBlocks {
     /// Sets the answer, unless the lookup was released: its aborted task may still get here.
-    pub(crate) fn put(&self, LoadedPrefix { blocks, tails, matched }: LoadedPrefix) {
+    pub(crate) fn put(&self, LoadedPrefix { blocks, tails, matched, stored, has_room }: LoadedPrefix) {
         let blocks = blocks.into_iter().map(Arc::new).collect();
         let mut state = self.state.lock();
         if !state.done {
-            *state = State { done: true, blocks, _tails: tails, matched };
+            *state = State { done: true, blocks, _tails: tails, matched, stored, has_room };
             self.answered.notify_all();
         }
     }
@@ -87,6 +89,30 @@ impl Lookup {
     #[getter]
     fn matched(&self) -> usize {
         self.answer.state.lock().matched
+    }
+
+    /// Leading blocks of the prompt, with the skipped ones, that the node has in one of its tiers.
+    #[getter]
+    fn stored(&self) -> usize {
+        self.answer.state.lock().stored
+    }
+
+    /// Whether the node can take the skipped blocks that it lacks without evicting others.
+    #[getter]
+    fn has_room(&self) -> bool {
+        self.answer.state.lock().has_room
+    }
+
+    /// Where each pinned block has come from.
+    #[getter]
+    fn tiers(&self) -> Vec<&'static str> {
+        let tier = |block: &Arc<LoadedBlock>| match block.source() {
+            LoadSource::Host => "host",
+            LoadSource::Disk => "disk",
+            LoadSource::Peer => "peer",
+            LoadSource::Object => "object",
+        };
+        self.answer.state.lock().blocks.iter().map(tier).collect()
     }
 
     /// Copies `count` blocks from number `first` on into `out`, a buffer of as many rows. Returns how many were copied:

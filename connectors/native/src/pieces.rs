@@ -7,6 +7,7 @@ use std::thread;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use weft_gpu::Piece;
 
 /// Threads that copy: 4, which come close to the speed of a link.
 const THREADS: usize = 4;
@@ -24,7 +25,7 @@ pub(crate) struct Pieces {
 }
 
 /// One side of a copy.
-trait Side: Send {
+pub(crate) trait Side: Send {
     /// Copies between these bytes and the piece at `address`.
     fn copy(&mut self, offset: usize, address: usize, bytes: usize);
 }
@@ -75,6 +76,13 @@ impl Pieces {
                 scope.spawn(|| copy(some));
             }
         });
+    }
+}
+
+/// Copies between a block and its pieces in this thread. The caller guarantees the same as for [`Pieces`].
+pub(crate) fn copy_pieces(mut block: impl Side, pieces: &[Piece]) {
+    for piece in pieces {
+        block.copy(piece.offset, piece.address as usize, piece.bytes);
     }
 }
 

@@ -2,8 +2,9 @@
 
 use weft_attach::{
     AttachmentId, Commit, CommitSlot, Counts, Describe, Described, DescribedRow, Description, Geometry, Hello,
-    Identified, Identify, Identity, InTiers, Load, Loaded, LoadedSlot, LoadedUsable, Mismatch, Reserve, Reserved,
-    ReservedBlock, Serving, SlotIndex, SlotRef, Source, ToEngine, ToNode, UnidentifiedReason, Welcome,
+    Identified, Identify, Identity, InTiers, Load, LoadAfter, Loaded, LoadedAfter, LoadedSlot, LoadedUsable, Mismatch,
+    Reserve, Reserved, ReservedBlock, Serving, SlotIndex, SlotRef, Source, ToEngine, ToNode, UnidentifiedReason,
+    Welcome,
 };
 use weft_types::{BlockHash, Checksum, Incarnation, Owner};
 
@@ -48,6 +49,14 @@ pub(crate) fn seeds() -> Vec<Seed> {
         to_node("serving", &ToNode::Serving(serving)),
         to_engine("identified", &ToEngine::Identified(Identified { number: 1, inherits: true })),
         to_node("load-usable", &ToNode::LoadUsable(Load { blocks: vec![block], deadline_us: 250, owner })),
+        to_node(
+            "load-after",
+            &ToNode::LoadAfter(LoadAfter { load: Load { blocks: vec![block], deadline_us: 250, owner }, skip: 1 }),
+        ),
+        to_engine(
+            "loaded-after",
+            &ToEngine::LoadedAfter(LoadedAfter { hit: usable.clone(), stored: 1, has_room: true }),
+        ),
         to_engine("loaded-usable", &ToEngine::LoadedUsable(usable)),
         to_node("describe", &ToNode::Describe(Describe { scope: [3; 32], after: 9, blocks: vec![description] })),
         to_engine("described", &ToEngine::Described(Described { rows: vec![row], version: 10, is_complete: true })),

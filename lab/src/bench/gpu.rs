@@ -84,9 +84,13 @@ fn measure(args: &GpuArgs, found: &Found) -> anyhow::Result<Measured> {
     for bytes in pieces {
         let bench = Scattered::new(&gpu, bytes)?;
         if !pinned {
+            let free_bytes = gpu.free_bytes()?;
             let (accepted, took) = bench.pin(&arena);
             pinned = accepted;
-            bars.push(Bar::value("pin", took.as_secs_f64() / (size.bytes() as f64 / 1e9), "s/GB"));
+            let pinned_gb = bench.pinned_bytes(&arena).max(1) as f64 / 1e9;
+            let taken_mb = free_bytes.saturating_sub(gpu.free_bytes()?) as f64 / 1e6;
+            bars.push(Bar::value("pin", took.as_secs_f64() / pinned_gb, "s/GB"));
+            bars.push(Bar::value("pin_gpu_memory", taken_mb / pinned_gb, "MB/GB"));
         }
         let size = ByteSize::from_bytes(bytes as u64);
         let speeds =

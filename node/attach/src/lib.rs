@@ -57,9 +57,9 @@ pub use mapping::can_populate;
 pub use memory::{Memory, Span};
 pub use message::{
     AttachmentId, BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Committed, Counts, Detach, DeviceChanged, Draining,
-    Hello, Identified, Identify, Join, Kind, Load, Loaded, LoadedSlot, LoadedUsable, Mismatch, OLDEST, Off, Prefill,
-    Refused, Release, Replace, Reserve, Reserved, ReservedBlock, Revise, Serving, ServingQuery, SlotRef, Source,
-    ToEngine, ToNode, Touch, UnidentifiedReason, VERSION, Welcome,
+    Hello, Identified, Identify, Join, Kind, Load, LoadAfter, Loaded, LoadedAfter, LoadedSlot, LoadedUsable, Mismatch,
+    OLDEST, Off, Prefill, Refused, Release, Replace, Reserve, Reserved, ReservedBlock, Revise, Serving, ServingQuery,
+    SlotRef, Source, ToEngine, ToNode, Touch, UnidentifiedReason, VERSION, Welcome,
 };
 pub use peer::PeerProcess;
 pub use region::{BorrowError, Region, RegionError, SlotReader, SlotWriter};

@@ -10,6 +10,7 @@
 //! | [`Commit`] | [`Committed`] |
 //! | [`Load`] | [`Loaded`] |
 //! | [`Load`] as [`Kind::LoadUsable`] | [`LoadedUsable`] |
+//! | [`LoadAfter`] | [`LoadedAfter`] |
 //! | [`Describe`] | [`Described`] |
 //! | [`Release`], [`Touch`], [`DeviceChanged`], [`Replace`], [`Prefill`], [`Revise`], [`Counts`], [`Mismatch`] | none |
 //! | [`Identify`] | [`Identified`], without a call number |
@@ -31,8 +32,8 @@ use crate::{AnnouncePrompt, AnnounceResponse, Describe, Described, Frame, Geomet
 /// has the oldest version that the engine can work with, and the node's welcome the newest that the node understands.
 ///
 /// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`], [`ServingQuery`] and [`Kind::LoadUsable`]; 4 adds
-/// [`Describe`], [`AnnouncePrompt`] and [`AnnounceResponse`].
-pub const VERSION: u16 = 4;
+/// [`Describe`], [`AnnouncePrompt`] and [`AnnounceResponse`]; 5 adds [`LoadAfter`].
+pub const VERSION: u16 = 5;
 
 /// Oldest version that engines of this release can work with.
 pub const OLDEST: u16 = 1;
@@ -107,6 +108,10 @@ pub enum Kind {
     AnnouncePrompt = 30,
     /// The blocks of its response.
     AnnounceResponse = 31,
+    /// Asks for what follows the engine's own blocks in the longest usable prefix.
+    LoadAfter = 32,
+    /// Those blocks, pinned with their tails.
+    LoadedAfter = 33,
 }
 
 /// ID of an attachment, composed of the daemon's boot counter and a count. It is never reused.
@@ -257,6 +262,26 @@ pub struct LoadedUsable {
     pub tails: Vec<LoadedSlot>,
     /// Number of leading blocks that exist anywhere, with or without tails.
     pub matched: u32,
+}
+
+/// As [`Kind::LoadUsable`], for an engine that has the front of the prompt. That counts as used, but is not fetched.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LoadAfter {
+    /// The prompt, from token 0.
+    pub load: Load,
+    /// Leading blocks that the engine has, with their tails.
+    pub skip: u32,
+}
+
+/// Answer to [`LoadAfter`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LoadedAfter {
+    /// As if the prompt began after the skipped blocks.
+    pub hit: LoadedUsable,
+    /// Length of the usable prefix from token 0 that is in the node's own tiers.
+    pub stored: u32,
+    /// Whether the skipped blocks that follow it fit into host memory without evicting others.
+    pub has_room: bool,
 }
 
 /// One block of the run.
@@ -493,6 +518,7 @@ messages! {
         Describe: Describe,
         AnnouncePrompt: AnnouncePrompt,
         AnnounceResponse: AnnounceResponse,
+        LoadAfter: LoadAfter,
     }
 }
 
@@ -510,5 +536,6 @@ messages! {
         ServingQuery: ServingQuery,
         LoadedUsable: LoadedUsable,
         Described: Described,
+        LoadedAfter: LoadedAfter,
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use weft_attach::{BLOCKS_PER_MESSAGE_MAX, Detach, Load, Region, ToEngine, ToNode};
+use weft_attach::{BLOCKS_PER_MESSAGE_MAX, Detach, Load, LoadAfter, LoadedAfter, Region, ToEngine, ToNode};
 use weft_types::{BlockHash, Contract, EndpointId, Incarnation, Owner};
 
 use crate::link::{ClientState, Link, node_micros};
@@ -21,6 +21,9 @@ const IDENTIFIED_WAIT: Duration = Duration::from_secs(5);
 
 /// Oldest version of the socket's protocol that has [`ToNode::LoadUsable`].
 const TAILS_SINCE: u16 = 3;
+
+/// Oldest version that has [`ToNode::LoadAfter`].
+const SKIP_SINCE: u16 = 5;
 
 /// How to attach.
 #[derive(Clone, Debug)]
@@ -133,6 +136,26 @@ impl NodeClient {
         }
     }
 
+    /// As [`Self::load_usable`], for an engine that has the first `skip` blocks: the result begins after them. Only a node
+    /// of an earlier release fetches them.
+    pub async fn load_after(&self, blocks: &[BlockHash], skip: usize, deadline: Duration) -> LoadedPrefix {
+        let Some(link) = self.live().filter(|link| link.version() >= SKIP_SINCE) else {
+            let mut whole = self.load_usable(blocks, deadline).await;
+            whole.blocks.drain(..skip.min(whole.blocks.len()));
+            whole.matched = whole.matched.saturating_sub(skip);
+            return whole;
+        };
+        let request = LoadAfter { load: self.load_of(blocks, deadline), skip: u32::try_from(skip).unwrap_or(u32::MAX) };
+        match link.call(&ToNode::LoadAfter(request), deadline).await {
+            Some(ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room })) => LoadedPrefix {
+                stored: stored as usize,
+                has_room,
+                ..LoadedPrefix::new(&link, hit, blocks.len().saturating_sub(skip))
+            },
+            _ => LoadedPrefix::default(),
+        }
+    }
+
     fn load_of(&self, blocks: &[BlockHash], deadline: Duration) -> Load {
         let blocks = blocks[..blocks.len().min(BLOCKS_PER_MESSAGE_MAX)].to_vec();
         Load { blocks, deadline_us: node_micros(deadline), owner: self.owner }
@@ -162,7 +185,12 @@ impl NodeClient {
     /// Never blocks.
     #[must_use]
     pub fn extend(&self, blocks: &[BlockHash], stored: usize) -> usize {
-        self.live().map_or(0, |link| store::extend(&link, blocks, stored))
+        self.live().map_or(0, |link| store::extend(&link, blocks.len(), stored, || &blocks[..stored]))
+    }
+
+    /// As [`Self::extend`], for a prefix of so many `blocks`. `front` returns its `stored` ones, and is rarely called.
+    pub fn extend_lazily(&self, blocks: usize, stored: usize, front: impl FnOnce() -> Vec<BlockHash>) -> usize {
+        self.live().map_or(0, |link| store::extend(&link, blocks, stored, front))
     }
 
     /// Stores a block whose hash does not depend on its content, in place of whatever the node has under that hash.

@@ -42,4 +42,4 @@ pub use loaded::{LoadedBlock, LoadedPrefix};
 pub use off::report_off;
 pub use store::Stored;
 pub use tier_feed::{TierEvent, TierFeed};
-pub use weft_attach::{Description, Identity, Serving, Source as LoadSource, UnidentifiedReason};
+pub use weft_attach::{Description, Identity, Region, Serving, Source as LoadSource, UnidentifiedReason};

@@ -20,12 +20,16 @@ pub struct LoadedBlock {
 /// A usable prefix.
 #[derive(Debug, Default)]
 pub struct LoadedPrefix {
-    /// From token 0.
+    /// From the first one that was not skipped.
     pub blocks: Vec<LoadedBlock>,
     /// Slots of the tails at their end, in the order of [`weft_types::HitRule::slots`].
     pub tails: Vec<LoadedBlock>,
     /// Number of leading blocks that exist anywhere, with or without tails.
     pub matched: usize,
+    /// Length of the usable prefix from token 0 that the node has in its own tiers.
+    pub stored: usize,
+    /// Whether it is known to have room for the skipped blocks after those.
+    pub has_room: bool,
 }
 
 impl LoadedPrefix {
@@ -35,7 +39,13 @@ impl LoadedPrefix {
         let blocks = LoadedBlock::run(link, answer.blocks, asked);
         let tails = LoadedBlock::run(link, answer.tails, slots);
         match blocks.len() + tails.len() == slots {
-            true => Self { blocks, tails, matched: asked.min(answer.matched as usize) },
+            true => Self {
+                stored: blocks.len(),
+                has_room: false,
+                blocks,
+                tails,
+                matched: asked.min(answer.matched as usize),
+            },
             false => Self::default(),
         }
     }
@@ -43,7 +53,7 @@ impl LoadedPrefix {
 
 impl From<Vec<LoadedBlock>> for LoadedPrefix {
     fn from(blocks: Vec<LoadedBlock>) -> Self {
-        Self { matched: blocks.len(), blocks, tails: Vec::new() }
+        Self { matched: blocks.len(), stored: blocks.len(), has_room: false, blocks, tails: Vec::new() }
     }
 }
 

@@ -78,10 +78,10 @@ pub(crate) async fn store(
     let mut total = Stored::default();
     let by_bytes = usize::try_from(BATCH_BYTES_MAX / link.region().geometry().slot_bytes).unwrap_or(usize::MAX);
     let step = by_bytes.clamp(1, BATCH_BLOCKS_MAX);
-    let fits = extend(link, blocks, 0);
+    let fits = extend(link, blocks.len(), 0, || []);
     for start in (0..fits).step_by(step) {
         let batch = start..(start + step).min(fits);
-        extend(link, &blocks[..batch.end], start);
+        extend(link, batch.end, start, || &blocks[..start]);
         let Some(done) = store_batch(link, owner, blocks, batch, fill, deadline).await else { break };
         total.stored += done.stored;
         total.present += done.present;
@@ -97,12 +97,17 @@ pub(crate) async fn store(
     total
 }
 
-/// Called before a chain grows, of which the first `stored` blocks are stored: puts these in order if it is time to.
+/// Called before a chain grows to so many `blocks`, of which the `front` is `stored`: puts that in order if it is time to.
 /// Returns how many blocks of the chain there are slots for.
-pub(crate) fn extend(link: &Link, chain: &[BlockHash], stored: usize) -> usize {
-    let fits = chain.len().min(link.region().geometry().slots as usize);
+pub(crate) fn extend<B: AsRef<[BlockHash]>>(
+    link: &Link,
+    blocks: usize,
+    stored: usize,
+    front: impl FnOnce() -> B,
+) -> usize {
+    let fits = blocks.min(link.region().geometry().slots as usize);
     if is_out_of_order(stored, fits) {
-        put_in_order(link, &chain[..stored]);
+        put_in_order(link, front().as_ref());
     }
     fits
 }

@@ -3,7 +3,7 @@
 //! ```text
 //!   engine's stream   …─ compute ─● ready
 //!                                 └──────────┐
-//!   our stream                     wait ready ─ copy layer 0 ─ copy layer 1 … ─ done
+//!   our stream                     wait ready ─ copy batch 0 ─ copy batch 1 … ─ done
 //! ```
 
 use std::sync::Arc;
@@ -12,11 +12,12 @@ use parking_lot::Mutex;
 use weft_attach::Region;
 
 use crate::buffer::HostBuffer;
-use crate::cache::{Cache, Row};
+use crate::cache::Cache;
 use crate::driver::{self, Direction};
 use crate::error::{GpuError, Refused};
 use crate::event::EngineEvent;
-use crate::pinned::Registration;
+use crate::pinned::{PINNED_BYTES_MAX, Registration};
+use crate::shape::{Piece, Row};
 use crate::stream::Stream;
 
 /// Maximum number of bytes in flight in each direction: 1 GiB, a tenth of a second on the fastest link there is. A
@@ -36,6 +37,7 @@ pub struct Copier {
     to_device: Mutex<Lane>,
     to_host: Mutex<Lane>,
     in_flight_bytes_max: usize,
+    pinned_bytes_max: u64,
 }
 
 /// What copies in one direction need.
@@ -67,6 +69,7 @@ impl Copier {
             to_device: Mutex::new(to_device),
             to_host: Mutex::new(to_host),
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
+            pinned_bytes_max: PINNED_BYTES_MAX,
         })
     }
 
@@ -74,6 +77,12 @@ impl Copier {
     #[must_use]
     pub fn with_in_flight_bytes_max(self, bytes: usize) -> Self {
         Self { in_flight_bytes_max: bytes, ..self }
+    }
+
+    /// Sets a limit other than [`PINNED_BYTES_MAX`]. That of the first copier that uses a region holds for it.
+    #[must_use]
+    pub fn with_pinned_bytes_max(self, bytes: u64) -> Self {
+        Self { pinned_bytes_max: bytes, ..self }
     }
 
     /// The cache that it copies from and to.
@@ -86,7 +95,13 @@ impl Copier {
     /// pages. Returns whether the driver accepts it. Copies need not wait for this: the first one starts it in the
     /// background.
     pub fn pin(&self, region: &Arc<Region>) -> bool {
-        Registration::of(self.cache.gpu(), region).advance(&Arc::downgrade(region))
+        Registration::of(self.cache.gpu(), region, self.pinned_bytes_max).advance(&Arc::downgrade(region))
+    }
+
+    /// Bytes of a region that are pinned.
+    #[must_use]
+    pub fn pinned_bytes(&self, region: &Region) -> u64 {
+        Registration::of(self.cache.gpu(), region, self.pinned_bytes_max).bytes()
     }
 
     /// Copies blocks of a region into pages of the cache, once `after` has happened: the engine's last use of those
@@ -101,15 +116,15 @@ impl Copier {
         rows: &[(Row, H)],
         after: Option<EngineEvent<'_>>,
     ) -> Result<(), GpuError> {
-        let registration = Registration::of(self.cache.gpu(), from);
+        let registration = Registration::of(self.cache.gpu(), from, self.pinned_bytes_max);
         let mut direct = Vec::with_capacity(rows.len());
         let mut others = Vec::new();
         for (row, host) in rows {
             let host = host.as_ref();
-            self.cache.admits(row, host.len())?;
+            let pieces = self.cache.shape().pieces(row, host.len())?;
             match registration.reach(host.as_ptr().expose_provenance()) {
-                Some(address) => direct.push((row, address)),
-                None => others.push((row, host)),
+                Some(address) => direct.extend(placed(&pieces, address)),
+                None => others.push((pieces, host)),
             }
         }
         let mut lane = self.to_device.lock();
@@ -125,9 +140,9 @@ impl Copier {
         let mut buffer = lane.take_buffer(&self.cache)?;
         for rows in others.chunks(buffer.bytes().len() / bytes) {
             let mut copies = Vec::with_capacity(rows.len());
-            for ((row, host), place) in rows.iter().zip(buffer.bytes().chunks_exact_mut(bytes)) {
+            for ((pieces, host), place) in rows.iter().zip(buffer.bytes().chunks_exact_mut(bytes)) {
                 place.copy_from_slice(host);
-                copies.push((*row, place.as_ptr().expose_provenance()));
+                copies.extend(placed(pieces, place.as_ptr().expose_provenance()));
             }
             // SAFETY: the buffer is ours, and not touched before this returns.
             unsafe { self.copy(&lane, &copies) }?;
@@ -148,14 +163,14 @@ impl Copier {
         rows: &mut [(Row, &mut [u8])],
         after: Option<EngineEvent<'_>>,
     ) -> Result<(), GpuError> {
-        let registration = Registration::of(self.cache.gpu(), to);
+        let registration = Registration::of(self.cache.gpu(), to, self.pinned_bytes_max);
         let mut direct = Vec::with_capacity(rows.len());
         let mut others = Vec::new();
         for (row, host) in rows {
-            self.cache.admits(row, host.len())?;
+            let pieces = self.cache.shape().pieces(row, host.len())?;
             match registration.reach(host.as_mut_ptr().expose_provenance()) {
-                Some(address) => direct.push((&*row, address)),
-                None => others.push((&*row, host)),
+                Some(address) => direct.extend(placed(&pieces, address)),
+                None => others.push((pieces, host)),
             }
         }
         let mut lane = self.to_host.lock();
@@ -171,12 +186,12 @@ impl Copier {
         let mut buffer = lane.take_buffer(&self.cache)?;
         for rows in others.chunks_mut(buffer.bytes().len() / bytes) {
             let mut copies = Vec::with_capacity(rows.len());
-            for ((row, host), place) in rows.iter().zip(buffer.bytes().chunks_exact_mut(bytes)) {
-                if row.pages.len() < self.cache.ratio() {
+            for ((pieces, host), place) in rows.iter().zip(buffer.bytes().chunks_exact_mut(bytes)) {
+                if pieces.iter().map(|piece| piece.bytes).sum::<usize>() < bytes {
                     // The rest of the block keeps its bytes.
                     place.copy_from_slice(host);
                 }
-                copies.push((*row, place.as_mut_ptr().expose_provenance()));
+                copies.extend(placed(pieces, place.as_mut_ptr().expose_provenance()));
             }
             // SAFETY: the buffer is ours, and not touched before this returns.
             unsafe { self.copy(&lane, &copies) }?;
@@ -188,46 +203,33 @@ impl Copier {
         Ok(())
     }
 
-    /// Copies rows from or to their addresses in host memory, layer by layer. Returns when no copy is pending.
+    /// Does these copies. Returns when no copy is pending.
     ///
     /// # Safety
-    /// The cache admits the rows, and each address points to the bytes of its row. Until this returns, these bytes stay
+    /// They are pieces of the cache, each placed in the bytes of its row. Until this returns, these bytes stay
     /// mapped, and registered if they are registered now; nobody else writes them, or reads them if they are written
     /// here.
-    unsafe fn copy(&self, lane: &Lane, rows: &[(&Row, usize)]) -> Result<(), GpuError> {
-        if rows.is_empty() {
-            return Ok(());
-        }
-        let settled = Settled(&lane.stream);
-        let mut in_flight = 0;
-        for step in 0..self.cache.shape().steps() {
-            let copies = self.copies(step, rows);
-            let bytes: usize = copies.iter().map(|copy| copy.bytes).sum();
-            if in_flight + bytes > self.in_flight_bytes_max {
-                lane.stream.synchronize()?;
-                in_flight = 0;
-            }
-            in_flight += bytes;
+    unsafe fn copy(&self, lane: &Lane, mut copies: &[Copy]) -> Result<(), GpuError> {
+        while !copies.is_empty() {
+            let mut in_flight = 0;
+            let fitting = copies.iter().take_while(|copy| {
+                in_flight += copy.bytes;
+                in_flight <= self.in_flight_bytes_max
+            });
+            let (now, later) = copies.split_at(fitting.count().max(1));
+            let settled = Settled(&lane.stream);
             // SAFETY: the caller's promise; `settled` waits for these copies before this function returns.
-            unsafe { begin(lane, &copies) }?;
+            unsafe { begin(lane, now) }?;
+            settled.now()?;
+            copies = later;
         }
-        settled.now()?;
         Ok(())
     }
+}
 
-    fn copies(&self, step: usize, rows: &[(&Row, usize)]) -> Vec<Copy> {
-        let shape = self.cache.shape();
-        let mut copies = Vec::new();
-        for (row, host) in rows {
-            let pieces = shape.pieces(step, row.skip, &row.pages).into_iter();
-            copies.extend(pieces.map(|piece| Copy {
-                device: piece.device,
-                host: host + piece.offset,
-                bytes: piece.bytes,
-            }));
-        }
-        copies
-    }
+/// The copies of a row whose bytes are at the address `host`.
+fn placed(pieces: &[Piece], host: usize) -> impl Iterator<Item = Copy> {
+    pieces.iter().map(move |piece| Copy { device: piece.address, host: host + piece.offset, bytes: piece.bytes })
 }
 
 impl Lane {

@@ -47,6 +47,14 @@ impl Gpu {
         &self.context.found
     }
 
+    /// Bytes of its memory that no process has taken.
+    ///
+    /// # Errors
+    /// The driver does not say.
+    pub fn free_bytes(&self) -> Result<u64, Refused> {
+        self.within(driver::free_memory).map(|bytes| bytes as u64)
+    }
+
     /// Whether the driver takes many copies in one call.
     #[must_use]
     pub fn batches(&self) -> bool {

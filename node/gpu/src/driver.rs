@@ -35,6 +35,7 @@ const NEEDED: &[&str] = &[
     "cuEventDestroy_v2",
     "cuEventRecord",
     "cuEventSynchronize",
+    "cuMemGetInfo_v2",
     "cuMemAlloc_v2",
     "cuMemFree_v2",
     "cuMemGetAddressRange_v2",
@@ -128,6 +129,12 @@ pub(crate) fn device_name(device: c_int) -> Outcome<String> {
 pub(crate) fn device_memory(device: c_int) -> Outcome<usize> {
     let mut bytes = 0;
     call!(cuDeviceTotalMem_v2(&raw mut bytes, device)).map(|()| bytes)
+}
+
+pub(crate) fn free_memory() -> Outcome<usize> {
+    let mut free = 0;
+    let mut total = 0;
+    call!(cuMemGetInfo_v2(&raw mut free, &raw mut total)).map(|()| free)
 }
 
 pub(crate) fn retain(device: c_int) -> Outcome<CUcontext> {

@@ -1,7 +1,7 @@
 //! Errors of the GPU and its driver.
 
-use crate::cache::CacheError;
 use crate::found::Absent;
+use crate::shape::CacheError;
 
 /// A driver call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -12,6 +12,7 @@
 //! - no copy waits for a registration;
 //! - only memory that the node has populated is registered: the driver would fault in the rest, and the kernel would
 //!   charge it to the engine's control group;
+//! - registering is bounded in bytes and in time, and ends before the GPU, which keeps an entry for each page, is full;
 //! - a process registers only the part of each slot that it copies;
 //! - memory is unregistered when the region is dropped. No copy is in flight then, since a copy borrows the region.
 
@@ -19,6 +20,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use weft_attach::{Memory, Region};
@@ -26,6 +28,16 @@ use weft_attach::{Memory, Region};
 use crate::device::Gpu;
 use crate::driver;
 use crate::error::Refused;
+
+/// Most memory of a region that a process registers by default: 128 GiB, a rank's part of 1 TiB on eight GPUs. At 8 bytes for
+/// each page of 4 KiB, that takes 256 MiB of the GPU: half of what vLLM 0.36 leaves to others.
+pub const PINNED_BYTES_MAX: u64 = 128 << 30;
+
+/// Memory of the GPU that has to be free for another piece to be registered: the other half.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// Time in the driver that each GiB of the limit allows: 32 s by default, over twice the usual.
+const TIME_PER_GIB: Duration = Duration::from_millis(250);
 
 /// Memory registered per call: 64 MiB, which holds the driver's lock for some 6 ms.
 const PIECE_BYTES: u64 = 64 << 20;
@@ -48,6 +60,7 @@ pub(crate) struct Registration {
     /// Keeps the memory mapped.
     memory: Arc<Memory>,
     pieces: Pieces,
+    bytes_max: u64,
     /// For each piece, whether the device reads and writes it directly.
     pinned: Box<[AtomicBool]>,
     /// Whether a thread registers pieces, or none has to.
@@ -61,6 +74,25 @@ struct Progress {
     next: usize,
     /// The driver has refused a piece, so no further one is tried.
     refused: bool,
+    /// A bound was reached, with the same effect.
+    is_bounded: bool,
+    bytes: u64,
+    in_driver: Duration,
+}
+
+impl Progress {
+    /// Why a piece of so many `bytes` is not registered, and what to do.
+    fn bound(&self, bytes: u64, bytes_max: u64, free_bytes: u64) -> Option<&'static str> {
+        if self.bytes + bytes > bytes_max {
+            Some(
+                "the limit is reached: raise the connector's pinned_bytes, and leave 2 MiB of the GPU free for each GiB",
+            )
+        } else if self.in_driver > TIME_PER_GIB.mul_f64(bytes_max.div_ceil(1 << 30) as f64) {
+            Some("the driver takes too long: give the node huge pages, or raise the connector's pinned_bytes")
+        } else {
+            (free_bytes < FREE_BYTES_MIN).then_some("the GPU is nearly full: lower --gpu-memory-utilization")
+        }
+    }
 }
 
 /// How a region is divided into pieces.
@@ -76,13 +108,13 @@ struct Pieces {
 
 impl Registration {
     /// The registration of a region, which may have no pieces yet.
-    pub(crate) fn of<'a>(gpu: &Gpu, region: &'a Region) -> &'a Arc<Self> {
+    pub(crate) fn of<'a>(gpu: &Gpu, region: &'a Region, bytes_max: u64) -> &'a Arc<Self> {
         let new = || {
             let pieces = Pieces::new(region.geometry().slots, region.geometry().slot_bytes, region.window());
             let pinned = (0..pieces.count()).map(|_| AtomicBool::new(false)).collect();
             let memory = Arc::clone(region.memory());
             let runs = AtomicBool::new(false);
-            Arc::new(Self { gpu: gpu.clone(), memory, pieces, pinned, runs, progress: Mutex::default() })
+            Arc::new(Self { gpu: gpu.clone(), memory, pieces, bytes_max, pinned, runs, progress: Mutex::default() })
         };
         region.companion::<Pins>().0.get_or_init(new)
     }
@@ -105,7 +137,7 @@ impl Registration {
         let run = move || {
             registration.advance(&region);
             let progress = registration.progress.lock();
-            let is_over = progress.refused || progress.next == registration.pinned.len();
+            let is_over = progress.refused || progress.is_bounded || progress.next == registration.pinned.len();
             registration.runs.store(is_over, Ordering::Release);
         };
         if let Err(error) = thread::Builder::new().name("weft-pin".to_owned()).spawn(run) {
@@ -113,22 +145,34 @@ impl Registration {
         }
     }
 
-    /// Registers what the node has populated, piece by piece. Returns whether the driver has accepted all of it. Blocks
+    /// Registers what the node has populated, within the bounds. Returns whether the driver has refused nothing. Blocks
     /// while another thread does so.
     pub(crate) fn advance(&self, region: &Weak<Region>) -> bool {
         let mut progress = self.progress.lock();
         let before = progress.next;
-        while !progress.refused && progress.next < self.pinned.len() {
+        while !progress.refused && !progress.is_bounded && progress.next < self.pinned.len() {
             let piece = progress.next;
             let is_populated = |region: Arc<Region>| region.is_populated(self.pieces.slots(piece));
             if !region.upgrade().is_some_and(is_populated) {
                 break;
             }
             let (base, bytes) = self.range(piece);
+            if let Some(reason) = progress.bound(bytes as u64, self.bytes_max, self.gpu.free_bytes().unwrap_or(0)) {
+                progress.is_bounded = true;
+                tracing::warn!(
+                    pinned_bytes = progress.bytes,
+                    reason,
+                    "the rest of the arena is not pinned, and its copies take about five times as long"
+                );
+                break;
+            }
+            let begun = Instant::now();
             match self.gpu.within(|| driver::register(base, bytes)) {
                 Ok(()) => {
                     self.pinned[piece].store(true, Ordering::Release);
                     progress.next += 1;
+                    progress.bytes += bytes as u64;
+                    progress.in_driver += begun.elapsed();
                 }
                 Err(error) => {
                     progress.refused = true;
@@ -137,9 +181,14 @@ impl Registration {
             }
         }
         if progress.next > before {
-            tracing::info!(pieces = progress.next, of = self.pinned.len(), "arena pinned");
+            tracing::info!(pieces = progress.next, of = self.pinned.len(), took = ?progress.in_driver, "arena pinned");
         }
         !progress.refused
+    }
+
+    /// Bytes that are registered. Blocks while a thread registers more.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.progress.lock().bytes
     }
 
     /// Address and length of a piece, in whole pages.
@@ -180,7 +229,11 @@ impl Pieces {
             let window = window.start / PAGE * PAGE..window.end.next_multiple_of(PAGE).min(slot_bytes);
             return Self { slots, slot_bytes, each: 1, window };
         }
-        let each = u32::try_from(PIECE_BYTES / slot_bytes).unwrap_or(u32::MAX).clamp(1, slots);
+        // The driver refuses a piece that shares a page with another.
+        let whole_pages = PAGE >> slot_bytes.trailing_zeros().min(PAGE.trailing_zeros());
+        let each = u32::try_from((PIECE_BYTES / slot_bytes).max(1).next_multiple_of(whole_pages))
+            .unwrap_or(u32::MAX)
+            .clamp(1, slots);
         Self { slots, slot_bytes, each, window: 0..u64::from(each) * slot_bytes }
     }
 
@@ -229,6 +282,17 @@ mod tests {
         assert_eq!((pieces.slots(2), pieces.bytes(2)), (16..20, 128 << 20..160 << 20));
         assert_eq!((pieces.of(0), pieces.of((64 << 20) - 1), pieces.of(64 << 20)), (0, 0, 1));
         assert_eq!(Pieces::new(3, 100 << 20, 0..100 << 20).count(), 3, "slots larger than a piece");
+        let deepseek = Pieces::new(100, 61 * 64 * 1152, 0..61 * 64 * 1152);
+        assert_eq!(deepseek.bytes(1).start % PAGE, 0);
+    }
+
+    #[test]
+    fn a_slow_driver_is_given_half_a_minute() {
+        let bound = |seconds| {
+            let progress = Progress { in_driver: Duration::from_secs(seconds), ..Progress::default() };
+            progress.bound(PIECE_BYTES, PINNED_BYTES_MAX, u64::MAX).is_some()
+        };
+        assert_eq!([31, 33].map(bound), [false, true]);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use weft_metadata_client::Lead;
 use weft_store::Arena;
 use weft_types::{BlockHash, Owner, Tail};
 
+use super::leads::trail;
 use super::{Fetcher, Limits};
 use crate::hit::HitSearch;
 
@@ -25,15 +26,22 @@ const ATTEMPTS_MAX: usize = 3;
 type AtPeers = HashMap<BlockHash, Option<Lead>>;
 
 impl Fetcher {
-    /// Extends a search to the disk, peers and the bucket. Fetched blocks are accounted to `owner`.
-    pub(crate) async fn extend_usable(self: &Arc<Self>, search: &mut HitSearch, owner: Owner, mut limits: Limits) {
+    /// Extends a search to the disk, peers and the bucket. Fetched blocks are accounted to `owner`. `before`: the blocks
+    /// of the prompt that precede the search.
+    pub(crate) async fn extend_usable(
+        self: &Arc<Self>,
+        before: &[BlockHash],
+        search: &mut HitSearch,
+        owner: Owner,
+        mut limits: Limits,
+    ) {
         let begun = Instant::now();
         let computed_by = |blocks: usize| {
             let computing = limits.computing.map(|each| each.mul_f64(blocks as f64));
             begun + computing.unwrap_or(self.timeouts.fetch).min(self.timeouts.fetch)
         };
         let deadline = limits.deadline.min(computed_by(search.blocks.len() - search.usable));
-        let at_peers = self.survey(search, deadline).await;
+        let at_peers = self.survey(before, search, deadline).await;
         let mut failed = Vec::new();
         while failed.len() < ATTEMPTS_MAX {
             let end = self.best_checkpoint(search, &at_peers, &failed);
@@ -58,10 +66,10 @@ impl Fetcher {
     }
 
     /// Finds out how many leading blocks exist. Returns those that peers hold, and the last slots of their tails.
-    async fn survey(&self, search: &mut HitSearch, deadline: Instant) -> AtPeers {
+    async fn survey(&self, before: &[BlockHash], search: &mut HitSearch, deadline: Instant) -> AtPeers {
         let HitSearch { arena, rule, blocks, matched, usable, .. } = search;
         let lacking: Vec<_> = blocks[*matched..].iter().copied().filter(|block| !self.has(arena, block)).collect();
-        let (leads, listed) = tokio::join!(self.leads(blocks, deadline), self.listed(&lacking, deadline));
+        let (leads, listed) = tokio::join!(self.leads(before, blocks, deadline), self.listed(&lacking, deadline));
         let mut at_peers = self.with_answers(listed, &leads, &lacking, deadline).await;
         let gap = lacking.iter().find(|block| !at_peers.contains_key(*block));
         *matched = blocks.iter().take_while(|block| Some(*block) != gap).count();
@@ -75,9 +83,9 @@ impl Fetcher {
     }
 
     /// The peers that may have more of a prompt than they list.
-    async fn leads(&self, blocks: &[BlockHash], deadline: Instant) -> Vec<Lead> {
+    async fn leads(&self, before: &[BlockHash], blocks: &[BlockHash], deadline: Instant) -> Vec<Lead> {
         match self.remote.as_ref().filter(|_| Instant::now() < deadline) {
-            Some(remote) => self.locate(remote, &[], blocks, deadline).await.leads,
+            Some(remote) => self.locate(remote, &trail(&[], before), blocks, deadline).await.leads,
             None => Vec::new(),
         }
     }
@@ -126,7 +134,7 @@ impl Fetcher {
     }
 
     /// Whether a block is in host memory, on disk or in the bucket.
-    fn has(&self, arena: &Arena, block: &BlockHash) -> bool {
+    pub(crate) fn has(&self, arena: &Arena, block: &BlockHash) -> bool {
         let is_in_memory = arena.tier().contains(block);
         is_in_memory
             || self.disk.as_ref().and_then(|disk| disk.readable()).is_some_and(|tier| tier.contains(block))

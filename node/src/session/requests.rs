@@ -10,20 +10,20 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use weft_attach::{
-    Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, Loaded, LoadedSlot, LoadedUsable, Replace,
-    Reserve, Reserved, ReservedBlock, Revise, Source, ToEngine, ToNode,
+    Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, LoadAfter, Replace, Reserve, Reserved,
+    ReservedBlock, Revise, ToEngine, ToNode,
 };
-use weft_store::{Arena, Ledger, PinnedBlock, Reservation};
-use weft_types::{BlockHash, ModelKey, PartId};
+use weft_store::{Ledger, Reservation};
+use weft_types::PartId;
 
 use super::identity::SessionIdentity;
+use super::load::{PendingLoad, Wanted, count};
 use super::{SessionError, Shared};
 use crate::arenas::ArenaLease;
 use crate::clear;
 use crate::descriptions::Reader;
 use crate::fetch::Limits;
-use crate::hit::{Hit, HitSearch};
-use crate::metrics::Metrics;
+use crate::hit::Hit;
 use crate::report::DeviceHeld;
 
 /// Most slots that one engine may have reserved: 4,096. Its client reserves 256 at a time.
@@ -91,21 +91,21 @@ impl Engine {
         answers: &mpsc::Sender<Frame>,
     ) -> Result<(), SessionError> {
         // Creates the series of its model, at zero.
-        count(&shared.metrics, &self.arena, &[], 0);
+        count(&shared.metrics, &self.arena, &Hit::default(), 0);
         let mut before_first = Some(self.identity.introduced.clone().drop_guard());
         loop {
             let frame = frames.read().await?;
             let unexpected = || FrameError::Unexpected { kind: frame.kind };
             let request =
                 ToNode::decode(frame.kind, &frame.message).map_err(FrameError::from)?.ok_or_else(unexpected)?;
-            if matches!(request, ToNode::Reserve(_) | ToNode::Load(_) | ToNode::LoadUsable(_)) {
-                self.identity.note_use(shared);
-            }
             let answer = match request {
                 ToNode::Reserve(reserve) => Some(self.reserve(shared, &reserve)),
                 ToNode::Commit(commit) => self.commit(shared, &commit, frame.call, answers).await?,
-                ToNode::Load(load) => self.load(shared, load, frame.call, answers),
-                ToNode::LoadUsable(load) => self.load_usable(shared, load, frame.call, answers),
+                ToNode::Load(load) => self.load(shared, load, Wanted::Run, frame.call, answers),
+                ToNode::LoadUsable(load) => self.load(shared, load, Wanted::Usable, frame.call, answers),
+                ToNode::LoadAfter(LoadAfter { load, skip }) => {
+                    self.load(shared, load, Wanted::After(skip as usize), frame.call, answers)
+                }
                 ToNode::Describe(request) => {
                     Some(ToEngine::Described(shared.descriptions.answer(&self.reader, request)))
                 }
@@ -169,7 +169,8 @@ impl Engine {
         }
     }
 
-    fn reserve(&self, shared: &Shared, reserve: &Reserve) -> ToEngine {
+    fn reserve(&self, shared: &Arc<Shared>, reserve: &Reserve) -> ToEngine {
+        self.identity.note_use(shared);
         let max = if shared.draining.is_cancelled() { 0 } else { RESERVED_MAX };
         let now = Instant::now().into_std();
         let reserved = self.with_ledger(|ledger| ledger.reserve(&self.arena, reserve.owner, &reserve.blocks, max, now));
@@ -230,64 +231,33 @@ impl Engine {
 
     /// Answers at once if the whole prefix is in host memory, or if there is no source for the rest. Otherwise, a task
     /// answers later.
-    fn load(&self, shared: &Arc<Shared>, load: Load, call: u32, answers: &mpsc::Sender<Frame>) -> Option<ToEngine> {
-        let begun = Instant::now();
-        // A further rank requests the same blocks as the first one.
-        let counted = (!self.identity.is_further_rank).then_some(load.blocks.len());
-        let mut run: Vec<_> =
-            self.arena.pin_leading(&load.blocks).into_iter().map(|block| (block, Source::Host)).collect();
-        let fetcher = shared.fetcher.as_ref().filter(|_| run.len() < load.blocks.len());
-        let (Some(fetcher), Ok(permit)) = (fetcher, Arc::clone(&self.waiting_loads).try_acquire_owned()) else {
-            note_load(shared, &load.blocks, run.len());
-            let blocks = loaded(shared, &self.arena, &self.ledger, run, counted, begun);
-            return Some(ToEngine::Loaded(Loaded { blocks }));
-        };
-        let shared = Arc::clone(shared);
-        let fetcher = Arc::clone(fetcher);
-        let arena = Arc::clone(&self.arena);
-        let ledger = Arc::clone(&self.ledger);
-        let answers = answers.clone();
-        let limits = self.limits(&load, begun);
-        tokio::spawn(async move {
-            let _permit = permit;
-            fetcher.extend(&arena, load.owner, &load.blocks, &mut run, limits).await;
-            note_load(&shared, &load.blocks, run.len());
-            let blocks = loaded(&shared, &arena, &ledger, run, counted, begun);
-            send(&answers, ToEngine::Loaded(Loaded { blocks }), call).await;
-        });
-        None
-    }
-
-    /// As [`Self::load`], for the longest usable prefix.
-    fn load_usable(
+    fn load(
         &self,
         shared: &Arc<Shared>,
         load: Load,
+        wanted: Wanted,
         call: u32,
         answers: &mpsc::Sender<Frame>,
     ) -> Option<ToEngine> {
-        let begun = Instant::now();
-        let limits = self.limits(&load, begun);
-        let counted = (!self.identity.is_further_rank).then_some(load.blocks.len());
-        let mut search = HitSearch::new(Arc::clone(&self.arena), load.blocks);
-        let fetcher = shared.fetcher.clone().filter(|_| search.usable < search.blocks.len());
+        self.identity.note_use(shared);
+        let deadline = Instant::now() + Duration::from_micros(load.deadline_us).min(Duration::from_secs(3600));
+        // A further rank requests the same blocks as the first one.
+        let is_counted = !self.identity.is_further_rank;
+        let mut load = PendingLoad::begin(Arc::clone(&self.arena), load, wanted);
+        let fetcher = shared.fetcher.clone().filter(|_| !load.is_complete());
         let (Some(fetcher), Ok(permit)) = (fetcher, Arc::clone(&self.waiting_loads).try_acquire_owned()) else {
-            return Some(loaded_usable(shared, &self.ledger, search, counted, begun));
+            return Some(load.finish(shared, &self.ledger, is_counted));
         };
         let shared = Arc::clone(shared);
         let ledger = Arc::clone(&self.ledger);
         let answers = answers.clone();
+        let limits = Limits { deadline, computing: self.computing() };
         tokio::spawn(async move {
             let _permit = permit;
-            fetcher.extend_usable(&mut search, load.owner, limits).await;
-            send(&answers, loaded_usable(&shared, &ledger, search, counted, begun), call).await;
+            load.fetch(&fetcher, limits).await;
+            send(&answers, load.finish(&shared, &ledger, is_counted), call).await;
         });
         None
-    }
-
-    fn limits(&self, load: &Load, begun: Instant) -> Limits {
-        let deadline = begun + Duration::from_micros(load.deadline_us).min(Duration::from_secs(3600));
-        Limits { deadline, computing: self.computing() }
     }
 
     /// Time that the engine takes to compute a block, if it has reported its speed.
@@ -315,88 +285,6 @@ impl Engine {
 
     fn with_ledger<T>(&self, act: impl FnOnce(&mut Ledger) -> T) -> T {
         act(self.ledger.lock().get_or_insert_default())
-    }
-}
-
-/// Counts a load, and hands its pins to the engine. `counted` is the number of requested blocks, or
-/// `None` if the load is not counted. `begun` is when the request came.
-fn loaded(
-    shared: &Shared,
-    arena: &Arena,
-    ledger: &Mutex<Option<Ledger>>,
-    run: Vec<(PinnedBlock, Source)>,
-    counted: Option<usize>,
-    begun: Instant,
-) -> Vec<LoadedSlot> {
-    shared.metrics.operations.host_load.observe(begun.elapsed().as_secs_f64());
-    if let Some(asked) = counted {
-        count(&shared.metrics, arena, &run, asked);
-    }
-    adopt(ledger, run)
-}
-
-/// As [`loaded`], for a usable prefix. Its tails count as bytes, but neither as blocks nor as tokens.
-fn loaded_usable(
-    shared: &Shared,
-    ledger: &Mutex<Option<Ledger>>,
-    search: HitSearch,
-    counted: Option<usize>,
-    begun: Instant,
-) -> ToEngine {
-    note_load(shared, &search.blocks, search.matched);
-    let arena = Arc::clone(&search.arena);
-    let Hit { blocks, tails, matched } = search.finish();
-    let bytes = &shared.metrics.loaded_bytes;
-    for (_, source) in tails.iter().filter(|_| counted.is_some()) {
-        let counter = match source {
-            Source::Host => &bytes.host,
-            Source::Disk => &bytes.disk,
-            Source::Peer => &bytes.peer,
-            Source::Object => &bytes.object,
-        };
-        counter.inc_by(arena.region().geometry().block_bytes);
-    }
-    ToEngine::LoadedUsable(LoadedUsable {
-        blocks: loaded(shared, &arena, ledger, blocks, counted, begun),
-        tails: adopt(ledger, tails),
-        matched: u32::try_from(matched).unwrap_or(u32::MAX),
-    })
-}
-
-/// Tells the reporter where the part of a prompt begins that the engine will compute.
-fn note_load(shared: &Shared, prompt: &[BlockHash], found: usize) {
-    if let Some(reporter) = &shared.reporter {
-        reporter.note_load(prompt, found);
-    }
-}
-
-/// Hands pins to the engine, unless its session has ended.
-fn adopt(ledger: &Mutex<Option<Ledger>>, run: Vec<(PinnedBlock, Source)>) -> Vec<LoadedSlot> {
-    match ledger.lock().as_mut() {
-        Some(ledger) => {
-            run.into_iter().map(|(block, source)| LoadedSlot { slot: ledger.adopt(block), source }).collect()
-        }
-        None => Vec::new(),
-    }
-}
-
-/// Counts the blocks that an engine requested, by where they were.
-fn count(metrics: &Metrics, arena: &Arena, run: &[(PinnedBlock, Source)], asked: usize) {
-    let ModelKey { model, block_tokens, .. } = &arena.contract().model_key;
-    let from = |wanted| run.iter().filter(|(_, source)| *source == wanted).count();
-    let loaded = &metrics.loaded;
-    let loaded_bytes = &metrics.loaded_bytes;
-    for (source, counter, bytes, blocks) in [
-        ("host", &loaded.host, &loaded_bytes.host, from(Source::Host)),
-        ("disk", &loaded.disk, &loaded_bytes.disk, from(Source::Disk)),
-        ("peer", &loaded.peer, &loaded_bytes.peer, from(Source::Peer)),
-        ("object", &loaded.object, &loaded_bytes.object, from(Source::Object)),
-        ("none", &loaded.none, &loaded_bytes.none, asked - run.len()),
-    ] {
-        counter.inc_by(blocks as u64);
-        bytes.inc_by(blocks as u64 * arena.region().geometry().block_bytes);
-        let tokens = metrics.loaded_tokens.with_label_values(&[model.as_str(), source]);
-        tokens.inc_by((blocks * block_tokens.tokens()) as u64);
     }
 }
 

@@ -60,7 +60,8 @@ impl Cluster {
         let fleet = Fleet::new();
         let member = fleet.real_group_with(|config| config.blocks_max = BLOCKS_MAX).await;
         let operator = client(&fleet, &member, "admin", "operator");
-        let config = |number| Config { metadata: vec![member.addr()].into(), ..fleet.config(number) };
+        let anti_entropy = std::time::Duration::from_secs(1);
+        let config = |number| Config { metadata: vec![member.addr()].into(), anti_entropy, ..fleet.config(number) };
         let telemetry = Telemetry::for_tests();
         let writer = Node::bind(config(0), &telemetry).await.unwrap();
         let reader = Node::bind(config(1), &Telemetry::for_tests()).await.unwrap();
@@ -102,6 +103,20 @@ async fn a_peer_finds_all_of_a_prompt_of_which_the_directory_has_room_for_a_samp
     assert_eq!(loaded.len(), 100, "by the landmark before the blocks that are missing");
     let last = loaded.iter().last().unwrap();
     assert_eq!((last.source(), last.bytes()), (LoadSource::Peer, &bytes_of(&blocks[99])[..]));
+}
+
+#[tokio::test]
+async fn the_blocks_that_an_engine_has_lead_to_the_rest_and_are_not_fetched() {
+    let cluster = Cluster::start().await;
+    let writer = cluster.engine(0, "plain").await;
+    let reader = cluster.engine(1, "plain").await;
+    let blocks = prompt(120);
+    store(&writer, &blocks[..100]).await;
+    cluster.lists_a_sample_of(&blocks).await;
+
+    let hit = reader.load_after(&blocks[..103], 97, DEADLINE).await;
+    assert_eq!((hit.blocks.len(), hit.stored), (3, 0));
+    assert_eq!(hit.blocks[0].bytes(), bytes_of(&blocks[97]));
 }
 
 #[tokio::test]

@@ -56,6 +56,24 @@ async fn a_hit_ends_at_the_last_whole_checkpoint_and_its_tokens_count_once() {
 }
 
 #[tokio::test]
+async fn what_the_engine_has_is_neither_needed_nor_counted() {
+    let host = Host::new();
+    let telemetry = Telemetry::for_tests();
+    let _node = disk::node(&host, &telemetry).await;
+    let engine = attach(&host, "e", LAYOUT).await.unwrap();
+    let after = async |skip| {
+        let hit = engine.load_after(&prefix(0..30), skip, DEADLINE).await;
+        (hit.blocks.len(), hit.matched, hit.stored)
+    };
+    store(&engine, &[prefix(0..6), tails(4), prefix(8..25), tails(20)].concat()).await;
+    assert_eq!(after(10).await, (10, 15, 4), "the engine has to fill the gap");
+    store(&engine, &prefix(6..8)).await;
+    assert_eq!([after(18).await, after(22).await, after(99).await], [(2, 7, 20), (0, 3, 20), (0, 0, 20)]);
+    assert_eq!(metric(&telemetry, "weft_node_loaded_tokens_total", "host"), 12.0 * 64.0);
+    becomes(&telemetry, "weft_node_host_slots", "pinned", 0.0).await;
+}
+
+#[tokio::test]
 async fn a_superseded_tail_is_evicted_and_the_used_one_stays() {
     let host = Host::new();
     let _node = host.node_with(|config| config.host_memory = ByteSize::from_mib(2)).await;

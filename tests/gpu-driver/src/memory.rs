@@ -84,6 +84,12 @@ impl Registration {
 }
 
 impl Memory {
+    /// Memory of the device that is allocated, or has an entry of 8 bytes for a registered page.
+    pub(crate) fn taken_bytes(&self) -> usize {
+        let allocated = self.allocations.values().filter(|one| one.owned).map(|one| one.bytes);
+        allocated.chain(self.registrations.iter().map(|one| one.bytes / PAGE * 8)).sum()
+    }
+
     /// Adds an allocation. Returns its device address.
     pub(crate) fn add(&mut self, allocation: Allocation) -> u64 {
         let address = DEVICE_BASE + self.next;

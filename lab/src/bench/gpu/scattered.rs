@@ -36,7 +36,7 @@ impl Scattered {
         let mut rows = Vec::new();
         for number in 0..BLOCKS {
             let numbers = number * ratio..(number + 1) * ratio;
-            rows.push(Row { skip: 0, pages: numbers.map(u32::try_from).collect::<Result<_, _>>()? });
+            rows.push(Row::new(0, &numbers.map(u32::try_from).collect::<Result<Vec<_>, _>>()?));
         }
         Ok(Self { copier: Copier::new(cache)?, rows, layers, stream: Stream::new(gpu)?, piece })
     }
@@ -45,6 +45,10 @@ impl Scattered {
     pub(super) fn pin(&self, arena: &Arena) -> (bool, Duration) {
         let began = Instant::now();
         (self.copier.pin(&arena.region), began.elapsed())
+    }
+
+    pub(super) fn pinned_bytes(&self, arena: &Arena) -> u64 {
+        self.copier.pinned_bytes(&arena.region)
     }
 
     /// Bytes per second of loads.

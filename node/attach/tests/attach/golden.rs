@@ -4,9 +4,10 @@
 
 use weft_attach::{
     AttachmentId, Commit, CommitSlot, Committed, Counts, Describe, Described, DescribedRow, Description, Detach,
-    DeviceChanged, Draining, Geometry, Hello, Identified, Identify, Identity, InTiers, Join, Load, Loaded, LoadedSlot,
-    LoadedUsable, Mismatch, Off, Prefill, Refused, Release, Replace, Reserve, Reserved, ReservedBlock, Revise, Serving,
-    ServingQuery, SlotIndex, SlotRef, Source, ToEngine, ToNode, Touch, UnidentifiedReason, Welcome,
+    DeviceChanged, Draining, Geometry, Hello, Identified, Identify, Identity, InTiers, Join, Load, LoadAfter, Loaded,
+    LoadedAfter, LoadedSlot, LoadedUsable, Mismatch, Off, Prefill, Refused, Release, Replace, Reserve, Reserved,
+    ReservedBlock, Revise, Serving, ServingQuery, SlotIndex, SlotRef, Source, ToEngine, ToNode, Touch,
+    UnidentifiedReason, Welcome,
 };
 use weft_types::{BlockHash, Checksum, Contract, Incarnation, ModelKey, Owner, Part};
 
@@ -214,6 +215,20 @@ fn a_usable_prefix() {
     let tails = vec![LoadedSlot { slot: slot(7, 8), source: Source::Peer }];
     let loaded = ToEngine::LoadedUsable(LoadedUsable { blocks, tails, matched: 2 });
     to_engine(&loaded, 27, "01 050600  01 070803  02 -- one block, one slot of a tail, matched");
+}
+
+#[test]
+fn the_rest_of_a_prompt() {
+    let load = Load { blocks: vec![hash(0x11)], deadline_us: 9, owner: Owner::from_bytes([0xbb; 8]) };
+    let golden = format!("20 {} 09 bbbbbbbbbbbbbbbb 01 -- a load, skip", "11".repeat(32));
+    to_node(&ToNode::LoadAfter(LoadAfter { load, skip: 1 }), 32, &golden);
+    let blocks = vec![LoadedSlot { slot: slot(5, 6), source: Source::Host }];
+    let hit = LoadedUsable { blocks, tails: Vec::new(), matched: 2 };
+    to_engine(
+        &ToEngine::LoadedAfter(LoadedAfter { hit, stored: 3, has_room: true }),
+        33,
+        "01 050600 00 02  03 01 -- a usable prefix, stored, room",
+    );
 }
 
 #[test]

@@ -165,9 +165,9 @@ async fn a_prompt_that_is_longer_than_the_memory_keeps_its_front() {
 async fn a_prompt_that_is_stored_piece_by_piece_keeps_its_front() {
     let (link, mut daemon) = Daemon::with_engine();
     let blocks: Vec<_> = (0..10).map(|byte| BlockHash::from_bytes([byte; 32])).collect();
-    assert_eq!(extend(&link, &blocks[..4], 2), 4);
+    assert_eq!(extend(&link, 4, 2, || &blocks[..2]), 4);
     assert_eq!(daemon.receive().await.0, ToNode::Touch(Touch { blocks: blocks[..2].to_vec() }));
-    assert_eq!(extend(&link, &blocks, 8), 8, "there are no more slots");
+    assert_eq!(extend(&link, 10, 8, || &blocks[..8]), 8, "there are no more slots");
     let _answer = link.start_call(&DETACH).unwrap();
     assert_eq!(daemon.receive().await.0, DETACH, "the chain does not grow, so it is not put in order");
 }

@@ -69,7 +69,7 @@ fn part_of_a_block_leaves_the_rest_of_it() {
         let engine = Engine::new().unwrap();
         let copier = engine.copier().unwrap();
         let (_node, mapped) = engine::arena();
-        let second = Row { skip: 1, pages: vec![6] };
+        let second = Row::new(1, &[6]);
         copier.load(&mapped, &[(second.clone(), block(0))], None).unwrap();
         assert_eq!(engine.page(2, 6).unwrap(), [value(0, 2, 1); PAGE_BYTES]);
         let mut bytes = vec![7; ROW_BYTES];
@@ -89,7 +89,7 @@ fn invalid_pages_and_blocks_are_refused_before_anything_is_copied() {
         let refused =
             |outcome| matches!(outcome, Err(GpuError::Cache(CacheError::Row { .. } | CacheError::Block { .. })));
         assert!(refused(load(row([16, 0]), ROW_BYTES)));
-        assert!(refused(load(Row { skip: 1, pages: vec![1, 2] }, ROW_BYTES)));
+        assert!(refused(load(Row::new(1, &[1, 2]), ROW_BYTES)));
         assert!(refused(load(row([1, 2]), ROW_BYTES - 1)));
         assert!(refused(copier.store(&mapped, &mut [(row([1, 2]), &mut vec![0; ROW_BYTES + 1])], None)));
 

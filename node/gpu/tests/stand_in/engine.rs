@@ -84,7 +84,7 @@ pub(crate) fn block(number: usize) -> Vec<u8> {
 }
 
 pub(crate) fn row(pages: [u32; RATIO]) -> Row {
-    Row { skip: 0, pages: pages.to_vec() }
+    Row::new(0, &pages)
 }
 
 /// A region as its node has it, and as an engine maps it.

@@ -35,7 +35,7 @@ fn speeds(page_tokens: usize, side_by_side: bool) -> (f64, f64) {
     let rows = || {
         (0..BLOCKS).map(|block| {
             let first = 2 * block * u32::try_from(ratio).unwrap();
-            Row { skip: 0, pages: (0..u32::try_from(ratio).unwrap()).map(|at| first + 2 * at).collect() }
+            Row { layout: 0, pages: (0..u32::try_from(ratio).unwrap()).map(|at| Some(first + 2 * at)).collect() }
         })
     };
     let _before = control.cost();

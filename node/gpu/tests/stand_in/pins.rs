@@ -3,6 +3,7 @@
 use std::thread;
 
 use weft_attach::{Geometry, Region, SlotIndex};
+use weft_gpu::DeviceBuffer;
 use weft_gpu_driver::control::Control;
 use weft_gpu_driver::stand_in::with_stand_in;
 use weft_types::Checksum;
@@ -54,6 +55,24 @@ fn only_memory_that_the_node_has_populated_is_pinned_and_a_little_at_a_time() {
         let cost = control.cost();
         assert_eq!(cost.faulted_pages, 0);
         assert!(cost.longest_registration_ns < 10e6, "others wait for the driver's lock: {cost:?}");
+    });
+}
+
+#[test]
+fn pinning_ends_at_its_limit_and_before_the_gpu_is_full() {
+    with_stand_in("pins::pinning_ends_at_its_limit_and_before_the_gpu_is_full", || {
+        let engine = Engine::new().unwrap();
+        let arena = || engine::arena_of(Geometry::fit(32 * MIB, 256 * MIB).unwrap(), u32::MAX);
+        let copier = engine.copier().unwrap().with_pinned_bytes_max(200 * MIB);
+        let (_node, first) = arena();
+        assert!(copier.pin(&first));
+        assert_eq!(copier.pinned_bytes(&first), 192 * MIB);
+
+        let taken = engine.gpu.free_bytes().unwrap() - 256 * MIB;
+        let _model = DeviceBuffer::new(&engine.gpu, usize::try_from(taken).unwrap()).unwrap();
+        let (_node, second) = arena();
+        assert!(copier.pin(&second));
+        assert_eq!(copier.pinned_bytes(&second), 64 * MIB);
     });
 }
 

@@ -92,6 +92,15 @@ extern "C" fn cuDeviceTotalMem_v2(bytes: &mut usize, ordinal: c_int) -> Code {
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn cuMemGetInfo_v2(free: &mut usize, total: &mut usize) -> Code {
+    call("cuMemGetInfo_v2", |state| {
+        *free = MEMORY_BYTES.saturating_sub(state.memory.taken_bytes());
+        *total = MEMORY_BYTES;
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn cuDevicePrimaryCtxRetain(context: &mut usize, ordinal: c_int) -> Code {
     call("cuDevicePrimaryCtxRetain", |state| {
         let device = device(ordinal, state)?;

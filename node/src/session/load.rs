@@ -1,0 +1,142 @@
+//! One load of an engine: finds a prefix in host memory, fetches the rest, counts it, and hands the pins over.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use weft_attach::{Load, Loaded, LoadedAfter, LoadedSlot, LoadedUsable, Source, ToEngine};
+use weft_store::{Arena, Ledger, PinnedBlock};
+use weft_types::{BlockHash, ModelKey};
+
+use super::Shared;
+use crate::fetch::{Fetcher, Limits};
+use crate::hit::{Hit, HitSearch};
+use crate::metrics::Metrics;
+
+/// What an engine asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Wanted {
+    /// The leading run.
+    Run,
+    /// The longest usable prefix.
+    Usable,
+    /// That prefix, without so many leading blocks, which the engine has.
+    After(usize),
+}
+
+/// A load that is not answered yet.
+pub(super) struct PendingLoad {
+    arena: Arc<Arena>,
+    load: Load,
+    wanted: Wanted,
+    skipped: usize,
+    search: Search,
+    begun: Instant,
+}
+
+/// What is pinned so far, from the first block that is not skipped.
+enum Search {
+    Run(Vec<(PinnedBlock, Source)>),
+    WithTails(HitSearch),
+}
+
+impl PendingLoad {
+    /// Pins what is in host memory.
+    pub(super) fn begin(arena: Arc<Arena>, load: Load, wanted: Wanted) -> Self {
+        let begun = Instant::now();
+        let skipped = if let Wanted::After(blocks) = wanted { blocks.min(load.blocks.len()) } else { 0 };
+        let rest = &load.blocks[skipped..];
+        let search = match wanted != Wanted::Run && arena.contract().model_key.hit_rule().has_tails() {
+            true => Search::WithTails(HitSearch::new(Arc::clone(&arena), rest.to_vec())),
+            false => Search::Run(arena.pin_leading(rest).into_iter().map(|block| (block, Source::Host)).collect()),
+        };
+        Self { arena, load, wanted, skipped, search, begun }
+    }
+
+    /// Whether nothing is left to fetch.
+    pub(super) fn is_complete(&self) -> bool {
+        let found = match &self.search {
+            Search::Run(run) => run.len(),
+            Search::WithTails(search) => search.usable,
+        };
+        self.skipped + found == self.load.blocks.len()
+    }
+
+    pub(super) async fn fetch(&mut self, fetcher: &Arc<Fetcher>, limits: Limits) {
+        let (before, rest) = self.load.blocks.split_at(self.skipped);
+        match &mut self.search {
+            Search::Run(run) => fetcher.extend_after(&self.arena, self.load.owner, before, rest, run, limits).await,
+            Search::WithTails(search) => fetcher.extend_usable(before, search, self.load.owner, limits).await,
+        }
+    }
+
+    /// Hands the pins to the engine's ledger, and returns the answer.
+    pub(super) fn finish(self, shared: &Shared, ledger: &Mutex<Option<Ledger>>, is_counted: bool) -> ToEngine {
+        let Self { arena, load, wanted, skipped, search, begun } = self;
+        let hit = match search {
+            Search::Run(blocks) => Hit { matched: blocks.len(), blocks, tails: Vec::new() },
+            Search::WithTails(search) => search.finish(),
+        };
+        let before = &load.blocks[..skipped];
+        // They count as used, and last, so that the prompt is evicted from its end.
+        drop(arena.pin_leading(before));
+        let has = |block: &BlockHash| match &shared.fetcher {
+            Some(fetcher) => fetcher.has(&arena, block),
+            None => arena.tier().contains(block),
+        };
+        let leading = before.iter().take_while(|block| has(block)).count();
+        let stored = if leading == skipped && !hit.blocks.is_empty() {
+            skipped + hit.blocks.len()
+        } else {
+            let rule = arena.contract().model_key.hit_rule();
+            rule.usable(leading, |at, tail| tail.slots(&before[at]).all(|slot| has(&slot)))
+        };
+        let held = arena.tier().held();
+        let wanted_slots = held.complete + held.reserved + skipped.saturating_sub(stored);
+        let has_room = wanted_slots <= arena.region().geometry().slots as usize;
+        if let Some(reporter) = &shared.reporter {
+            reporter.note_load(&load.blocks, if leading == skipped { skipped + hit.matched } else { leading });
+        }
+        shared.metrics.operations.host_load.observe(begun.elapsed().as_secs_f64());
+        if is_counted {
+            count(&shared.metrics, &arena, &hit, load.blocks.len() - skipped);
+        }
+        let [matched, stored] = [hit.matched, stored].map(|blocks| u32::try_from(blocks).unwrap_or(u32::MAX));
+        let hit = LoadedUsable { blocks: adopt(ledger, hit.blocks), tails: adopt(ledger, hit.tails), matched };
+        match wanted {
+            Wanted::Run => ToEngine::Loaded(Loaded { blocks: hit.blocks }),
+            Wanted::Usable => ToEngine::LoadedUsable(hit),
+            Wanted::After(_) => ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room }),
+        }
+    }
+}
+
+/// Hands pins to the engine, unless its session has ended.
+fn adopt(ledger: &Mutex<Option<Ledger>>, run: Vec<(PinnedBlock, Source)>) -> Vec<LoadedSlot> {
+    match ledger.lock().as_mut() {
+        Some(ledger) => {
+            run.into_iter().map(|(block, source)| LoadedSlot { slot: ledger.adopt(block), source }).collect()
+        }
+        None => Vec::new(),
+    }
+}
+
+/// Counts the blocks that an engine requested, by where they were. Tails count only as bytes.
+pub(super) fn count(metrics: &Metrics, arena: &Arena, hit: &Hit, asked: usize) {
+    let ModelKey { model, block_tokens, .. } = &arena.contract().model_key;
+    let from = |wanted| [&hit.blocks, &hit.tails].map(|run| run.iter().filter(|(_, source)| *source == wanted).count());
+    let loaded = &metrics.loaded;
+    let loaded_bytes = &metrics.loaded_bytes;
+    for (source, counter, bytes, [blocks, tails]) in [
+        ("host", &loaded.host, &loaded_bytes.host, from(Source::Host)),
+        ("disk", &loaded.disk, &loaded_bytes.disk, from(Source::Disk)),
+        ("peer", &loaded.peer, &loaded_bytes.peer, from(Source::Peer)),
+        ("object", &loaded.object, &loaded_bytes.object, from(Source::Object)),
+        ("none", &loaded.none, &loaded_bytes.none, [asked - hit.blocks.len(), 0]),
+    ] {
+        counter.inc_by(blocks as u64);
+        bytes.inc_by((blocks + tails) as u64 * arena.region().geometry().block_bytes);
+        let tokens = metrics.loaded_tokens.with_label_values(&[model.as_str(), source]);
+        tokens.inc_by((blocks * block_tokens.tokens()) as u64);
+    }
+}
