@@ -20,8 +20,14 @@ logger = logging.getLogger("vllm.weft")
 
 @functools.cache
 def install() -> None:
-    """Observe the layers that this process builds from now on."""
+    """Observe the layers that this process builds from now on, and let vLLM find the connector by its name alone."""
     torch.nn.modules.module.register_module_parameter_registration_hook(_on_parameter)
+    try:
+        from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory  # noqa: PLC0415 - it may have moved
+
+        KVConnectorFactory.register_connector("WeftConnector", "weft_kv.vllm", "WeftConnector")
+    except Exception as error:
+        logger.warning('weft: to use its connector, set "kv_connector_module_path": "weft_kv.vllm" (%s)', error)
 
 
 def _on_parameter(layer: torch.nn.Module, _name: str, parameter: torch.nn.Parameter) -> None:

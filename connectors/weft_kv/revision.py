@@ -51,6 +51,11 @@ class Revision:
         listed = PRIVATE if self._is_private else self.digest
         return Identity(listed, identity.shown(self._settings), may_inherit=self.digest == self._heir)
 
+    @property
+    def has_new_text(self) -> bool:
+        """Whether ``revision_file`` names another revision than when it was last read."""
+        return self._read() not in {"", self._given}
+
     def update(self, weights: str, *, cleared: bool) -> bool:
         """Take the checksum of the weights before the engine computes again. Returns whether the revision has changed.
 

@@ -17,9 +17,9 @@ class Settings:
     socket: str = "/run/weft/node.sock"
     """Unix socket of the node daemon of this host. Environment: ``WEFT_SOCKET``."""
     endpoint: str = ""
-    """Name of this engine replica; default the host's name. Environment: ``WEFT_ENDPOINT``."""
+    """Name of this engine replica; for its default see ``weft_kv.endpoint``. Environment: ``WEFT_ENDPOINT``."""
     url: str = ""
-    """Base URL of the engine's OpenAI API, as routers reach it; default port 8000 of this host. Environment: ``WEFT_URL``."""
+    """Base URL of the engine's OpenAI API, as routers reach it; default where it listens. Environment: ``WEFT_URL``."""
     model: str = ""
     """Canonical name of the model; default the first name it is served under. Engines share blocks only under the same name."""
     revision: str = ""
@@ -40,7 +40,9 @@ class Settings:
     """Size of each of the buffers, one for loads and one for saves, through which bytes are copied."""
 
     device_copies: bool = True
-    """On a GPU, copy directly between the KV cache and the node's memory where the layout allows it; else with torch."""
+    """Copy directly between the KV cache and the node's memory where the layout allows it; else with torch."""
+    pinned_bytes: int = 128 << 30
+    """Most of the node's memory that a rank registers with its GPU's driver. Each GiB may take 2 MiB of the GPU, and 0.1 s."""
     tails: bool = False
     """Store windows only where prompts end and branch, also for models of which earlier releases have stored all pages."""
     verify_share: float = 0.005
@@ -51,6 +53,9 @@ class Settings:
     def __post_init__(self) -> None:
         if not isinstance(self.verify_share, int | float) or not 0 <= self.verify_share <= 1:
             message = f"verify_share is {self.verify_share!r}: expected a number from 0 (never) to 1 (every hit)"
+            raise ValueError(message)
+        if not isinstance(self.pinned_bytes, int) or not 0 <= self.pinned_bytes < 1 << 63:
+            message = f"pinned_bytes is {self.pinned_bytes!r}: expected a number of bytes, such as {128 << 30} for 128 GiB"
             raise ValueError(message)
 
     @classmethod

@@ -28,7 +28,6 @@ class Cluster(Process):
             "kv_connector": "WeftConnector",
             "kv_connector_module_path": "weft_kv.vllm",
             "kv_role": "kv_both",
-            "kv_load_failure_policy": "recompute",
             "kv_connector_extra_config": {
                 "socket": str(socket),
                 "endpoint": engine.name(host),

@@ -72,36 +72,31 @@ def spoil_a_byte(worker, rank: int) -> None:
     """
     if worker.rank != rank:
         return
-    from weft_kv.vllm.pages import Pages  # noqa: PLC0415
+    import torch  # noqa: PLC0415
+    from weft_kv.vllm.device import DeviceCopies  # noqa: PLC0415
 
-    class Spoilt:
-        def __init__(self, lookup, layer_bytes):
-            self.lookup, self.at = lookup, VALUES_AT + 1 - layer_bytes
+    load = DeviceCopies.load
 
-        def copy_into(self, out, first, count):
-            done = self.lookup.copy_into(out, first, count)
-            out[0, self.at] = 0x7F
-            return done
-
-    load = Pages.load
-
-    def spoilt(self, lookup, order, ready):
+    def spoilt(self, lookup, transfer, ready):
+        slots = sum(load(self, lookup, transfer, ready))
         # Layers only read as far back as their window; the last layer reads everything.
-        return load(self, Spoilt(lookup, self.plan.slots[0][None][-1].size), order, ready)
+        layer, view = list(self._views.items())[-1]
+        view[next(filter(None, transfer.tables[layer.group]))].view(torch.uint8).view(-1)[VALUES_AT + 1] = 0x7F
+        yield slots
 
-    Pages.load = spoilt
+    DeviceCopies.load = spoilt
 
 
 def load_less(worker, rank: int | None) -> None:
     """Makes this rank load all but the last block from now on. All other ranks load that one, too."""
-    from weft_kv.vllm.pages import Pages  # noqa: PLC0415
+    from weft_kv.vllm.device import DeviceCopies  # noqa: PLC0415
 
     def less(self, lookup, order, ready):
         tables = {group: table[: -len(table) // len(order.hashes)] for group, table in order.tables.items()}
-        return Pages.sound(self, lookup, replace(order, hashes=order.hashes[:-1], tables=tables), ready)
+        return DeviceCopies.sound(self, lookup, replace(order, hashes=order.hashes[:-1], tables=tables), ready)
 
-    Pages.sound = getattr(Pages, "sound", Pages.load)
-    Pages.load = less if worker.rank == rank else Pages.sound
+    DeviceCopies.sound = getattr(DeviceCopies, "sound", DeviceCopies.load)
+    DeviceCopies.load = less if worker.rank == rank else DeviceCopies.sound
 
 
 def blank(llm: LLM, table: int) -> None:

@@ -41,7 +41,6 @@ def connector(settings: dict) -> dict:
             "kv_connector": "WeftConnector",
             "kv_connector_module_path": "weft_kv.vllm",
             "kv_role": "kv_both",
-            "kv_load_failure_policy": "recompute",
             "kv_connector_extra_config": settings,
         }
     }

@@ -47,10 +47,10 @@ class Server:
             "VLLM_NO_USAGE_STATS": "1",
         }
         command = ["vllm", "serve", str(model), "--enforce-eager", "--enable-prompt-tokens-details", *options(settings)]
-        self._start(command, environment, address, log)
+        self._start(command, environment, address, log, settings.get("port", 8000))
 
-    def _start(self, command: list[str], environment: dict[str, str], address: str, log: Path) -> None:
-        self.url, self._log = f"http://{address}:8000", log
+    def _start(self, command: list[str], environment: dict[str, str], address: str, log: Path, port: int = 8000) -> None:
+        self.url, self._log = f"http://{address}:{port}", log
         with log.open("w") as out:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=os.environ | environment

@@ -69,6 +69,9 @@ class Engine(entrypoint.Engine):
         cache = ({} if weft is None else HIERARCHICAL) | (backend(weft) if weft else {})
         super().__init__(model_path=str(model), **ON_CPU | cache | settings)
 
+    def call(self, function, *args, **kwargs):
+        return function(self, *args, **kwargs)
+
     def complete(self, prompt: str | list[int], tokens: int = 12, **request) -> dict:
         request["text" if isinstance(prompt, str) else "input_ids"] = prompt
         greedy = {"temperature": 0, "max_new_tokens": tokens, "ignore_eos": True}

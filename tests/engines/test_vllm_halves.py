@@ -9,9 +9,8 @@ from unittest import mock
 
 import numpy as np
 import torch
-from vllm.v1.core.block_pool import BlockPool
 from vllm.v1.kv_offload.base import ReqContext, make_offload_key
-from weft_kv import BlockHasher, Contract
+from weft_kv import Contract
 from weft_kv.misses import Misses
 from weft_kv.settings import Settings
 from weft_kv.vllm.contract import ORDER
@@ -19,11 +18,9 @@ from weft_kv.vllm.groups import Group
 from weft_kv.vllm.layers import Layer, RankCache, in_order
 from weft_kv.vllm.offloading.lookups import Lookups
 from weft_kv.vllm.offloading.rows import Rows
-from weft_kv.vllm.open_orders import ORDER_SECONDS_MAX
-from weft_kv.vllm.orders import Done, LoadOrder, SaveOrder, Transfer
+from weft_kv.vllm.orders import LoadOrder, SaveOrder, Transfer
 from weft_kv.vllm.pages import Pages
 from weft_kv.vllm.plan import make_plan
-from weft_kv.vllm.scheduler import SchedulerHalf
 from weft_kv.vllm.worker import WorkerHalf
 
 from processes import await_that
@@ -33,8 +30,8 @@ LAYER = Layer("layer", 0, HEADS * TOKENS * CONTENT * 2)
 PLAN = make_plan([Group(TOKENS)], [RankCache(0, "host", (LAYER,))], {0: 1}, TOKENS, whole_windows=True)
 
 
-def load(name: str, hashes: list[bytes], pages: list[int], *, is_divisible: bool = True) -> LoadOrder:
-    return LoadOrder(1, name, [Transfer(0, hashes, {0: pages})], b"", is_divisible)
+def load(number: int, hashes: list[bytes], pages: list[int]) -> LoadOrder:
+    return LoadOrder([Transfer(0, hashes, {0: pages})], number=number)
 
 
 class Node:
@@ -88,66 +85,30 @@ class Stored:
         return [key in self.keys for key in keys]
 
 
-def request(name: str) -> SimpleNamespace:
-    return SimpleNamespace(
-        request_id=name,
-        cache_salt=None,
-        shared_prefix_boundary=0,
-        num_computed_tokens=0,
-        num_prompt_tokens=3 * TOKENS,
-        num_tokens=3 * TOKENS,
-        num_preemptions=0,
-        skip_reading_prefix_cache=False,
-        all_token_ids=[7] * 3 * TOKENS,
-        mm_features=[],
-    )
-
-
-def step(of: SimpleNamespace) -> SimpleNamespace:
-    """A scheduler step that computes all tokens of a request, into blocks from 1 on."""
-    blocks = of.num_tokens // TOKENS
-    return SimpleNamespace(
-        scheduled_new_reqs=[SimpleNamespace(req_id=of.request_id, num_computed_tokens=0)],
-        scheduled_cached_reqs=SimpleNamespace(req_ids=[], num_computed_tokens=[]),
-        num_scheduled_tokens={of.request_id: of.num_tokens},
-        total_num_scheduled_tokens=of.num_tokens,
-        kv_connector_block_state=SimpleNamespace(
-            get_block_ids=lambda _: [list(range(1, 1 + blocks))], boundary_state_offloads={}
-        ),
-    )
-
-
 class Halves(unittest.TestCase):
     def setUp(self):
         self.node = Node()
         self.contract = Contract(model="m", revision="r", layout="l", block_tokens=TOKENS, parts=[(LAYER.page_bytes, [0])])
 
-    def received(self, worker: WorkerHalf, requests: int) -> tuple[set[str], set[str]]:
-        """Waits until this many requests have received their blocks. Returns those, and the ones that failed."""
-        received, failed = set(), set()
-        while len(received) < requests:
-            more = worker.received(idle=True)
-            received |= more[0]
-            failed |= more[1]
-        return received, failed
+    def ended(self, worker: WorkerHalf, orders: int) -> dict[int, bool]:
+        """Waits until this many orders have ended. Returns whether each is done."""
+        ended = {}
+        while len(ended) < orders:
+            ended |= {outcome.number: outcome.is_done for outcome in await_that("an order has ended", worker.orders.take)}
+        return ended
 
     def pages(self, cache: torch.Tensor) -> Pages:
-        return Pages({LAYER: in_order(cache, BLOCKS, in_planes=False)}, PLAN.ranks[0], Settings(staging_bytes=LAYER.page_bytes))
+        return Pages(
+            {LAYER: in_order(cache, BLOCKS, in_planes=False)},
+            PLAN.ranks[0],
+            Settings(staging_bytes=LAYER.page_bytes, device_copies=False),
+        )
 
     def worker(self, names=None) -> WorkerHalf:
         pages = self.pages(torch.zeros(BLOCKS, HEADS, TOKENS, CONTENT, dtype=torch.int16))
         worker = WorkerHalf(self.node, pages, None, Settings(deadline=60.0), names)
         self.addCleanup(worker.close)
         return worker
-
-    def scheduler(self, *, may_load: bool = False) -> SchedulerHalf:
-        """The scheduler half of an engine whose weights never change."""
-        origins = mock.Mock(client=self.node, hasher=lambda *_: BlockHasher(self.contract))
-        origins.admit.return_value = origins.holds.return_value = True
-        origins.of.return_value.media = ()
-        self.pool = BlockPool(BLOCKS, enable_caching=False, hash_block_size=TOKENS)
-        cache = SimpleNamespace(block_pool=self.pool, kv_cache_config=SimpleNamespace(prefix_cache_retention_interval=0))
-        return SchedulerHalf(origins, PLAN, cache, Settings(), may_load=may_load)
 
     def test_kernels_with_smaller_blocks_store_the_same_bytes(self):
         whole = torch.arange(BLOCKS * HEADS * TOKENS * CONTENT).to(torch.int16).view(BLOCKS, HEADS, TOKENS, CONTENT)
@@ -170,26 +131,19 @@ class Halves(unittest.TestCase):
 
     def test_a_load_does_not_wait_for_large_loads_or_fetches_of_others(self):
         worker = self.worker()
-        worker.load([load("large", [b"1", b"2", b"3"], [1, 2, 3]), load("small", [b"small"], [4])])
+        worker.load([load(1, [b"1", b"2", b"3"], [1, 2, 3]), load(2, [b"small"], [4])])
         self.node.answers.set()
-        self.assertEqual(self.received(worker, 2), ({"large", "small"}, set()))
+        self.assertEqual(self.ended(worker, 2), {1: True, 2: True})
         self.assertCountEqual(self.node.copied[:2], [b"1", b"small"])
 
         fetched = self.node.answers = threading.Event()
-        worker.load([load("fetched", [b"fetched"], [5])])
+        worker.load([load(3, [b"fetched"], [5])])
         self.node.answers = threading.Event()
         self.node.answers.set()
-        worker.load([load("here", [b"here"], [1])])
-        self.assertEqual(self.received(worker, 1), ({"here"}, set()))
+        worker.load([load(4, [b"here"], [1])])
+        self.assertEqual(self.ended(worker, 1), {4: True})
         fetched.set()
-        self.assertEqual(self.received(worker, 1), ({"fetched"}, set()))
-
-    def test_a_failed_load_with_a_window_fails_completely(self):
-        worker, hashes = self.worker(), [b"1", b"2", b"3", b"4"]
-        self.node.lookup = lambda *_: mock.Mock(copy_into=lambda *_: 0)
-        worker.load([load("window", hashes, [0, 0, 3, 4], is_divisible=False), load("all", hashes, [5, 6, 7, 8])])
-        self.assertEqual(self.received(worker, 2), ({"window", "all"}, {"window"}))
-        self.assertEqual(worker.missing(), {5, 6, 7, 8})
+        self.assertEqual(self.ended(worker, 1), {3: True})
 
     def test_each_host_has_its_own_parts_and_names(self):
         ranks = [RankCache(rank, f"host {rank // 2}", (LAYER,)) for rank in range(4)]
@@ -199,36 +153,9 @@ class Halves(unittest.TestCase):
 
         worker = self.worker(SimpleNamespace(named=lambda hashes: [b"there " + name for name in hashes]))
         self.node.extend = mock.Mock()
-        worker.save([SaveOrder(1, [Transfer(0, [b"2"], {0: [3]})], b"", before=[b"1"])])
-        await_that("the save has ended", worker.done)
+        worker.save([SaveOrder([Transfer(0, [b"2"], {0: [3]})], b"", before=[b"1"], number=1)])
+        self.ended(worker, 1)
         self.node.extend.assert_called_once_with([b"there 1", b"there 2"], 1)
-
-    def test_vllm_does_not_wait_for_a_node_that_hangs(self):
-        half, one = self.scheduler(), request("1")
-        half.on_new_request(one)
-        half.allocated(one, None, 0)
-        free = self.pool.get_num_free_blocks()
-        blocks = self.pool.get_new_blocks(3)
-        with mock.patch("time.monotonic", return_value=1000.0) as now:
-            (order,) = half.saves(step(one))
-            self.pool.free_blocks(blocks)
-            self.assertEqual((half.open_orders.waits, half.open_orders.frees), (True, True))
-            now.return_value += ORDER_SECONDS_MAX
-            self.assertEqual((half.open_orders.waits, half.open_orders.frees), (False, False))
-        self.assertEqual(self.pool.get_num_free_blocks(), free - 3, "the node may still read them")
-        half.open_orders.done(Done(Counter([order.number])))
-        self.assertEqual(self.pool.get_num_free_blocks(), free)
-
-    def test_waiting_requests_keep_no_memory_of_a_node_that_is_gone(self):
-        half = self.scheduler(may_load=True)
-        with mock.patch.object(self.node, "lookup_usable", create=True) as lookup:
-            half.on_new_request(request("waits"))
-        release = lookup.return_value.release
-        half.saves(step(request("runs")))
-        release.assert_not_called()
-        half.origins.is_attached = False
-        half.saves(step(request("runs")))
-        release.assert_called_once_with()
 
     def test_a_tier_copies_rows_out_and_in(self):
         self.node.answers.set()
@@ -254,20 +181,6 @@ class Halves(unittest.TestCase):
         asked = every[7:] + window[8:0:-1]
         found = lookups.batch_lookup(asked, context)
         self.assertEqual([key for key, there in zip(asked, found, strict=True) if there], [window[6], window[5]])
-
-    def test_blocks_without_free_slots_are_not_saved(self):
-        self.node.extend = lambda prefix, stored: min(len(prefix), 2)  # noqa: ARG005
-        half, one = self.scheduler(), request("1")
-        half.on_new_request(one)
-        half.allocated(one, None, 0)
-        self.pool.get_new_blocks(3)
-        saved = []
-        for block in range(3):
-            now = step(one)
-            now.scheduled_new_reqs[0].num_computed_tokens = block * TOKENS
-            now.num_scheduled_tokens = {"1": TOKENS}
-            saved += [len(order.transfers[0].hashes) for order in half.saves(now)]
-        self.assertEqual(saved, [1, 1])
 
 
 if __name__ == "__main__":

@@ -238,7 +238,9 @@ class InThisProcess(Executor):
     def execute_model(self, scheduler_output, *, non_block=False):
         # Copies, as between processes: the aggregator changes them, and vLLM's empty output is a constant.
         outputs = [copy.copy(worker.execute_model(scheduler_output)) for worker in self.workers]
-        self.output = self.kv_output_aggregator.aggregate(outputs) if len(outputs) > 1 else outputs[0]
+        self.output = (
+            self.kv_output_aggregator.aggregate(outputs) if len(outputs) > 1 and self.kv_output_aggregator else outputs[0]
+        )
         return ready(self.output, non_block)
 
     def sample_tokens(self, *_, non_block=False):
@@ -258,9 +260,8 @@ class Engine:
             skip_tokenizer_init=True,
             load_format="dummy",
             enforce_eager=True,
-            async_scheduling=False,
             kv_transfer_config=transfer,
-            **{"block_size": BLOCK, "max_model_len": 1024, "num_gpu_blocks_override": 256} | settings,
+            **{"block_size": BLOCK, "max_model_len": 1024, "num_gpu_blocks_override": 256, "async_scheduling": False} | settings,
         )
         config = args.create_engine_config()
         executor = executor or type("Executor", (InThisProcess,), {"window": window})

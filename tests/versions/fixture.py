@@ -22,9 +22,12 @@ class Fixture(unittest.TestCase):
     def engine(self, name: str, window: int = 0, vllm: dict | None = None, **settings) -> Engine:
         """Start an engine with weft's connector. ``vllm``: further settings of vLLM."""
         engine = self.start(self.node.engine(name, **settings), window, **vllm or {})
+        self.await_attached(engine)
+        return engine
+
+    def await_attached(self, engine: Engine) -> None:
         halves = engine.core.scheduler.connector, engine.worker.connector.kv_connector
         await_that("both halves are attached", lambda: all(half.attached for half in halves))
-        return engine
 
     def start(self, transfer: dict, window: int = 0, **vllm) -> Engine:
         engine = Engine(self.model, transfer, window, **vllm)

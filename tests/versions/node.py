@@ -2,6 +2,7 @@
 
 import os
 import re
+import signal
 import subprocess
 import time
 import urllib.request
@@ -41,7 +42,10 @@ class Node:
 
     def start(self) -> None:
         with self.log.open("w") as log:
-            self.process = subprocess.Popen([os.environ["WEFT"], "node", *self._args], stdout=log, stderr=log)
+            # It ends with this process, also if that is killed.
+            self.process = subprocess.Popen(
+                ["setpriv", "--pdeathsig", "KILL", os.environ["WEFT"], "node", *self._args], stdout=log, stderr=log
+            )
         self.admin = await_that("the node serves", lambda: re.search(r"admin=(\S+)", self.log.read_text()))[1]
 
     def settings(self, name: str) -> dict:
@@ -65,7 +69,6 @@ class Node:
             "kv_connector": "WeftConnector",
             "kv_connector_module_path": "weft_kv.vllm",
             "kv_role": "kv_both",
-            "kv_load_failure_policy": "recompute",
             "kv_connector_extra_config": self.settings(name) | more,
         }
 
@@ -82,6 +85,13 @@ class Node:
         except OSError:
             # A thread has just ended.
             return True
+
+    def hang(self) -> None:
+        self.process.send_signal(signal.SIGSTOP)
+        await_that("the node hangs", self.hangs)
+
+    def hangs(self) -> bool:
+        return "\nState:\tT" in Path(f"/proc/{self.process.pid}/status").read_text()
 
     def stop(self) -> None:
         self.process.kill()

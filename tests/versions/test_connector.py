@@ -40,6 +40,10 @@ class Connector(Fixture):
         self.cached(one, PROMPT)
         one.core.sleep(1)
         one.core.wake_up()
+        self.assertEqual(self.cached(one, PROMPT), LOADED)
+        one.core.sleep(2)
+        one.worker.weights = 1
+        one.core.wake_up()
         self.assertEqual(self.cached(one, PROMPT), 0)
         one.core.reset_prefix_cache()
         self.assertEqual(self.cached(one, PROMPT), LOADED)

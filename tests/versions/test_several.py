@@ -12,10 +12,8 @@ LOADED = len(PROMPT) // 64 * 64
 class Several(Fixture):
     def among_several(self, name: str):
         weft = self.node.engine(name)
-        # Each connector has a policy of its own, which vLLM ignores.
-        policy = {"kv_load_failure_policy": weft.pop("kv_load_failure_policy")}
         several = {"kv_connector": "MultiConnector", "kv_role": "kv_both", "kv_connector_extra_config": {"connectors": [weft]}}
-        engine = self.start(several | policy)
+        engine = self.start(several)
         halves = engine.core.scheduler.connector, engine.worker.connector.kv_connector
         await_that("both halves are attached", lambda: all(half.sub_connectors[0].attached for half in halves))
         return engine

@@ -32,6 +32,9 @@ class Shapes(Fixture):
     def check(self, shape: Shape):
         use_stand_in(self)
         self.enterContext(mock.patch("weft_kv.vllm.rows.Rows", side_effect=AssertionError("torch copies to the host")))
+        if all(layer.kind != "attention" for layer in shape.layers):
+            # Their pages are contiguous in any layout.
+            self.enterContext(mock.patch("weft_kv.vllm.pages.Pages._parts", side_effect=AssertionError("torch gathers pages")))
         nodes = [Node(self.folder / f"host-{number}", "256MiB") for number in range(shape.hosts)]
         for node in nodes:
             self.addCleanup(node.stop)

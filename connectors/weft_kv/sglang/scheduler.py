@@ -12,6 +12,7 @@ from typing import Any, Final
 from weft_kv.sglang import loaded
 from weft_kv.sglang.hooks import Hooks
 from weft_kv.sglang.namespaces import Namespaces
+from weft_kv.sglang.transfers import NEEDS_IDLE, end_transfers
 from weft_kv.sglang.unsupported import UnsupportedError
 from weft_kv.sglang.weights import Weights
 
@@ -63,6 +64,8 @@ class Observer:
                 # Only later stages of a pipeline get this copy of a message.
                 continue
             kind = type(message).__name__
+            if NEEDS_IDLE.search(kind):
+                end_transfers(self._scheduler)
             if kind == "FlushCacheReqInput" and not getattr(message, "timeout_s", None):
                 self.weights.expect_flush()
             elif SUSPECT.match(kind):

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from sglang.srt.mem_cache import hicache_storage
 
-from weft_kv import off
+from weft_kv import endpoint, off
 from weft_kv.settings import Settings
 from weft_kv.sglang.hooks import Hooks
 from weft_kv.sglang.log import logger
@@ -73,6 +73,7 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         self._pools: dict[str, HostKVCache] = {}
         self._hooks = Hooks(self._turn_off)
         self._scheduler = find_scheduler()
+        self._placed: dict[str, Any] = {}
         self._observer: Observer | None = None
         self._cache: Cache | None = None
         """``None`` when weft is off."""
@@ -167,6 +168,7 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         """Leave the cluster."""
         self._hooks.remove()
         self._detach()
+        endpoint.release(self)
 
     @_guarded()
     def _prepare(self) -> None:
@@ -216,7 +218,16 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         return [position < done for position in range(len(keys))]
 
     def _extra(self) -> Any:
-        return (getattr(self._config, "extra_config", None) or {}).get("weft", {})
+        given = (getattr(self._config, "extra_config", None) or {}).get("weft", {})
+        with contextlib.suppress(Exception):
+            from weft_kv.sglang.engine import data_rank
+
+            arguments = self._scheduler.server_args
+            address = endpoint.Address(arguments.host, arguments.port, bool(arguments.ssl_certfile))
+            # Only the first rank registers the engine. The node does not go by the name that the others give.
+            is_first = not self._config.tp_rank and not self._config.pp_rank
+            self._placed = self._placed or endpoint.placed(given, address, data_rank(), owner=self if is_first else None)
+        return self._placed or given
 
     def _detach(self) -> None:
         cache, self._cache = self._cache, None

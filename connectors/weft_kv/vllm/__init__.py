@@ -2,9 +2,7 @@
 
 ::
 
-    vllm serve MODEL --kv-transfer-config '{
-        "kv_connector": "WeftConnector", "kv_connector_module_path": "weft_kv.vllm",
-        "kv_role": "kv_both", "kv_load_failure_policy": "recompute"}'
+    vllm serve MODEL --kv-transfer-config '{"kv_connector": "WeftConnector", "kv_role": "kv_both"}'
 """
 
 from weft_kv.vllm import idle

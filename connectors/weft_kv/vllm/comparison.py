@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import torch
 
-from weft_kv._native import Lookup
+from weft_kv._native import Lookup, Permit
 from weft_kv.deviation import deviation, tolerance
 from weft_kv.vllm.layers import Layer
 from weft_kv.vllm.orders import Comparison, Transfer
@@ -24,7 +24,7 @@ class Comparator:
     """Layers of a draft model. They are not compared, since vLLM may leave their pages unwritten."""
     quantised: bool
 
-    def compare(self, stored: Lookup, computed: Transfer) -> Comparison | None:
+    def compare(self, stored: Lookup, computed: Transfer, permit: Permit) -> Comparison | None:
         """Return the result of the layer that is worst, by its tolerance; ``None`` if the blocks are gone."""
         row = torch.empty((1, self.plan.slot_bytes), dtype=torch.uint8)
         results: list[tuple[float, float]] = []
@@ -36,7 +36,8 @@ class Comparator:
                 offset += run.size
                 if run.layer.name not in self.drafts:
                     pages = computed.pages(run, range(blocks, blocks + 1))
-                    ours = view.view(torch.uint8)[pages].cpu().reshape(1, -1)
+                    with permit:
+                        ours = view.view(torch.uint8)[pages].cpu().reshape(1, -1)
                     limit = tolerance(view.dtype, quantised=self.quantised)
                     results.append((deviation(ours, theirs.flatten().clone()[None], view.dtype), limit))
             blocks += 1

@@ -3,7 +3,7 @@
 vLLM creates one connector in its scheduler and one in the worker of each rank, mostly in processes of their own. Each has one of
 the halves.
 
-If anything fails here, the engine runs on without weft, and the log says so once.
+If anything fails in either, the engine gets its pages back and runs on without weft, and the log says so once.
 """
 
 from __future__ import annotations
@@ -18,9 +18,13 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     SupportsHMA,
 )
 
-from weft_kv.vllm import idle, layout, start
+from weft_kv import endpoint
+from weft_kv.settings import Settings
+from weft_kv.vllm import idle, layout, names, start, versions
+from weft_kv.vllm.core import Core, RankError
 from weft_kv.vllm.hooks import hook
-from weft_kv.vllm.orders import Done, Orders
+from weft_kv.vllm.metrics import HitMetrics, HitStats
+from weft_kv.vllm.orders import Orders, Report
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -41,6 +45,13 @@ if TYPE_CHECKING:
 # Under vLLM's logger, so that it is seen where vLLM's own messages are.
 logger = logging.getLogger("vllm.weft")
 
+IDLE_WAIT = 0.005
+"""Seconds that a step with nothing to compute waits for a load. The request then continues one step earlier, and the engine's
+loop does not compete with the copy for the CPU."""
+
+NO_REQUEST = "weft: a load has ended"
+"""Between steps, vLLM fetches a rank's report only with a result of a transfer. It ignores the failure of an unknown request."""
+
 
 class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # vLLM has no types here
     """Loads the KV cache of known prefixes from weft, and saves what the engine computes."""
@@ -49,7 +60,17 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         super().__init__(*args, **kwargs)
         self._scheduler: SchedulerHalf | None = None
         self._rank: start.Rank | None = None
+        self._core: Core | None = None
+        self._given = self._kv_transfer_config.kv_connector_extra_config
+        """The user's settings; once the engine has started, with its name and URL."""
         self._is_off = False
+        self._has_started = False
+        self._failure = ""
+        """Why a hook of this rank has failed."""
+
+    @property
+    def _active(self) -> SchedulerHalf | None:
+        return None if self._is_off else self._scheduler
 
     @property
     def _worker(self) -> WorkerHalf | None:
@@ -57,14 +78,37 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
 
     def give_up(self, where: str, error: Exception) -> None:
         """Turn weft off for good. The scheduler reports that, once for each engine."""
+        if self._is_off:
+            return
+        self._is_off = True
         if self.role is KVConnectorRole.WORKER:
             logger.error("weft failed in %s", where, exc_info=error)
+            self._failure = f"{where} failed in a rank ({type(error).__name__}: {error})"
             return
-        if self._scheduler is not None:
+        idle.report_failure(self._vllm_config, self._given, where, error, is_connector=True)
+        self._turn_off()
+
+    @hook()
+    def _turn_off(self) -> None:
+        if self._scheduler is not None and self._core is not None:
+            # Not now, since a step may be half scheduled; and not in one of vLLM's hooks, which may be what fails.
+            self._core.before_steps(self._give_back)
             self._scheduler.turn_off()
-        if not self._is_off:
-            self._is_off = True
-            idle.report_failure(self._vllm_config, self._kv_transfer_config.kv_connector_extra_config, where, error)
+
+    @hook()
+    def _give_back(self) -> None:
+        if self._scheduler is not None:
+            self._scheduler.give_back()
+
+    @property
+    def has_unordered_loads(self) -> bool:
+        """False: a load waits for the work that was queued on the device before it."""
+        return False
+
+    @classmethod
+    def only_restores_canonical_kv(cls, *_args: object, **_kwargs: object) -> bool:
+        """True: loads write whole pages, which vLLM has computed with the same layout."""
+        return True
 
     @property
     def requires_kv_delivery(self) -> bool:
@@ -93,7 +137,10 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     @hook()
     def bind_kv_cache_manager(self, kv_cache_manager: KVCacheManager) -> None:
         """The KV cache is allocated, and all ranks have registered it. Weft serves the engine only if each can load and save."""
-        self._scheduler = start.engine(self._vllm_config, kv_cache_manager)
+        self._core = Core()
+        self._given = names.placed(self._given, names.data_rank_of(self._vllm_config), owner=self)
+        self._core.before_standstill(self._give_back)
+        self._scheduler = start.engine(self._core, self._vllm_config, kv_cache_manager, Settings.read(self._given))
 
     @hook()
     def set_xfer_handshake_metadata_pp_aware(self, metadata: object) -> None:
@@ -102,59 +149,94 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     @hook()
     def on_new_request(self, request: Request) -> None:
         """A request arrives."""
-        if self._scheduler is not None:
-            self._scheduler.on_new_request(request)
-        elif not self._is_off:
+        if not self._has_started:
+            self._has_started = True
+            self._before_first_request()
+        if half := self._active:
+            half.on_new_request(request)
+
+    def _before_first_request(self) -> None:
+        if self._core is None:
             message = "vLLM has not called bind_kv_cache_manager"
             raise RuntimeError(message)
+        if not start.is_one_of_several(self._core, self._vllm_config):
+            # With any connector, vLLM keeps freed pages while a step is queued, and cannot reset its cache meanwhile. That only
+            # protects them from unordered loads.
+            self._core.scheduler.defer_block_free = False
+        if half := self._active:
+            half.queue.check()
 
     @hook(lambda: False)
     def may_load_async(self, request: Request) -> bool:
         """Whether a request that waits may get blocks from the node."""
-        return self._scheduler is not None and self._scheduler.may_load(request)
+        return self._active is not None and self._active.lookups.may_hit(request)
 
     @hook(lambda: (0, False))
     def get_num_new_matched_tokens(self, request: Request, num_computed_tokens: int) -> tuple[int | None, bool]:
         """Count the tokens that can be loaded beyond those computed. The load is always asynchronous."""
-        tokens = 0 if self._scheduler is None else self._scheduler.matched_tokens(request, num_computed_tokens)
+        tokens = 0 if self._active is None else self._active.matched_tokens(request, num_computed_tokens)
         return tokens, bool(tokens)
 
     @hook()
-    def update_state_after_alloc(self, request: Request, blocks: KVCacheBlocks, num_external_tokens: int) -> None:
+    def update_state_after_alloc(self, request: Request, blocks: KVCacheBlocks, num_external_tokens: int) -> None:  # noqa: ARG002
         """Blocks were allocated for a request."""
-        if self._scheduler is not None:
-            self._scheduler.allocated(request, blocks, num_external_tokens)
+        if half := self._active:
+            half.allocated(request, num_external_tokens)
+
+    @hook(dict)
+    def get_external_cache_hit_sources(self, request: Request, num_external_tokens: int) -> dict[object, int]:
+        """Split the tokens of a load by their tier."""
+        tiers = self._active.tiers(request) if self._active and num_external_tokens else {}
+        return {versions.hit_source(tier): tokens for tier, tokens in tiers.items()}
 
     @hook(Orders)
     def build_connector_meta(self, scheduler_output: SchedulerOutput) -> KVConnectorMetadata:
-        """Return the orders for a step. Loads are ordered even if the saves fail, because the engine relies on them."""
-        if self._scheduler is None:
-            return Orders()
-        orders = self._scheduler.take_orders(scheduler_output.total_num_scheduled_tokens)
-        try:
-            orders.saves = self._scheduler.saves(scheduler_output)
-        except Exception as error:
-            self.give_up("build_connector_meta", error)
-        return orders
+        """Return the orders for a step."""
+        return half.orders(scheduler_output) if (half := self._active) else Orders()
 
     @hook()
     def update_connector_output(self, connector_output: KVConnectorOutput) -> None:
-        """Take the orders that ranks have finished in a step."""
-        if self._scheduler is not None and isinstance(done := connector_output.kv_connector_worker_meta, Done):
-            self._scheduler.open_orders.done(done)
+        """Take what the ranks have reported in a step."""
+        if (half := self._active) and isinstance(report := connector_output.kv_connector_worker_meta, Report):
+            if report.failure:
+                raise RankError(report.failure)
+            half.held.record(report)
 
     @hook(tuple)
     def take_events(self) -> Iterable[KVCacheEvent]:
         """Return no events: ``TierEvents`` publishes without waiting for a step. vLLM calls this when one has ended."""
-        if self._scheduler is not None:
-            self._scheduler.step_ended()
+        if half := self._active:
+            half.step_ended()
         return ()
+
+    @hook()
+    def get_kv_connector_stats(self) -> HitStats | None:
+        """Take the tokens that were loaded since the last call."""
+        if self._scheduler is None or not (tokens := self._scheduler.loads.loaded_tokens):
+            return None
+        stats = HitStats(dict(tokens))
+        tokens.clear()
+        return stats
+
+    @classmethod
+    def build_kv_connector_stats(cls, data: dict[str, int] | None = None) -> HitStats:
+        """Restore those in the process that logs them."""
+        return HitStats(data or {})
+
+    @classmethod
+    def build_prom_metrics(cls, *args: object, **kwargs: object) -> HitMetrics | None:
+        """Register weft's counter among the engine's metrics."""
+        try:
+            return HitMetrics(*args, **kwargs)
+        except Exception as error:
+            logger.warning("weft: vLLM's metrics will not show its hits by tier: %s", error)
+            return None
 
     @hook(lambda: (False, None))
     def request_finished(self, request: Request, block_ids: list[int]) -> tuple[bool, dict[str, Any] | None]:  # noqa: ARG002
         """A request ends. Its blocks may be freed: those that are being saved have a reference of their own."""
-        if self._scheduler is not None:
-            self._scheduler.finished(request)
+        if half := self._active:
+            half.finished(request)
         return False, None
 
     @hook(lambda: (False, None))
@@ -173,13 +255,13 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
 
     @hook(lambda: False)
     def has_pending_push_work(self) -> bool:
-        """Whether the engine has to continue with empty steps, in which ranks report the saves that have ended."""
-        return self._scheduler is not None and self._scheduler.open_orders.waits
+        """Whether the engine has to continue with empty steps, in which ranks report their saves. A pause needs none."""
+        return self._scheduler is not None and self._scheduler.held.is_busy and not self._scheduler.queue.is_paused
 
     @hook(lambda: False)
     def has_pending_block_frees(self) -> bool:
         """Whether the engine gets blocks back when saves end. It then waits instead of preempting a request."""
-        return self._scheduler is not None and self._scheduler.open_orders.frees
+        return self._scheduler is not None and self._scheduler.held.need_pages()
 
     @classmethod
     def get_required_kvcache_layout(cls, *_args: object, **_kwargs: object) -> str | None:
@@ -195,26 +277,31 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
 
     @hook()
     def unregister_kv_caches(self) -> None:
-        """Finish all copies: the engine goes to sleep. When it wakes, its KV cache is at the same addresses."""
+        """End all copies: the engine goes to sleep. When it wakes, its KV cache is at the same addresses."""
         if self._worker is not None:
-            self._worker.settle()
+            self._worker.orders.stop()
 
     @hook()
     def bind_connector_metadata(self, connector_metadata: KVConnectorMetadata) -> None:
         """Take the orders of a step, whose work is not queued yet."""
         super().bind_connector_metadata(connector_metadata)
         if self._worker is not None:
-            self._worker.step_begins(self._orders().loads)
+            self._worker.step_begins(self._orders())
 
-    @hook()
-    def build_connector_worker_meta(self) -> Done | None:
-        """Tell the scheduler which orders this rank has finished."""
-        return None if self._worker is None else self._worker.done()
+    @hook(lambda: Report(failure="a rank cannot report its loads and saves: see its log"))
+    def build_connector_worker_meta(self) -> Report | None:
+        """Tell the scheduler which orders have ended in this rank, or that it has failed."""
+        if (half := self._worker) is None:
+            return None
+        if half.failure is not None:
+            self.give_up("copying", half.failure)
+        report = Report(half.orders.take(), self._failure)
+        return report if report.outcomes or report.failure else None
 
     @hook()
     def start_load_kv(self, forward_context: ForwardContext) -> None:  # noqa: ARG002
         """Begin the loads of this step."""
-        if self._worker is not None:
+        if self._worker is not None and not self._is_off:
             self._worker.load(self._orders().loads)
 
     @hook()
@@ -228,19 +315,14 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     @hook()
     def wait_for_save(self) -> None:
         """Begin the saves of this step. Does not wait: the scheduler keeps the blocks."""
-        if self._worker is not None:
+        if self._worker is not None and not self._is_off:
             self._worker.save(self._orders().saves)
 
     @hook(KVConnectorTransferResults)
     def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:  # noqa: ARG002
-        """Return the requests whose load has ended, and those of them whose load has failed."""
-        received, failed = (set(), set()) if self._worker is None else self._worker.received(idle=self._orders().idle)
-        return KVConnectorTransferResults(finished_recving=received, failed_recving=failed)
-
-    @hook(set)
-    def get_block_ids_with_load_errors(self) -> set[int]:
-        """Return the engine's blocks that were to be loaded and are missing."""
-        return set() if self._worker is None else self._worker.missing()
+        """Name no request: the scheduler's half ends a load, when all ranks have reported it."""
+        has_news = self._worker is not None and self._worker.orders.has_ended_load(IDLE_WAIT if self._orders().idle else 0)
+        return KVConnectorTransferResults(failed_recving={NO_REQUEST} if has_news else set())
 
     @hook()
     def shutdown(self) -> None:
@@ -251,6 +333,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         if self._worker is not None and self._worker.counts:
             logger.info("weft: %s", dict(self._worker.counts))
         self._scheduler = self._rank = None
+        endpoint.release(self)
 
     def _orders(self) -> Orders:
         """Return the orders of this step; none between steps."""

@@ -59,6 +59,12 @@ def derive(
 
 
 def _check(config: VllmConfig, ranks: Sequence[RankCache], settings: Settings) -> None:
+    if config.aux_output_config.enabled:
+        message = (
+            "the engine returns more of each token than its KV, such as routed experts, which a loaded prefix would lack: "
+            "to use weft, start it without --enable-return-routed-experts"
+        )
+        raise UnsupportedError(message)
     if _needs_whole_prompts(config):
         message = "this model needs its prompts whole, so vLLM cannot continue from a loaded prefix"
         raise UnsupportedError(message)

@@ -58,32 +58,54 @@ class Core:
 
     def observe_calls(self, called: Callable[[str], None]) -> None:
         """Report the name of each method that others call in the ranks; that of a function is empty."""
-        executor = self._core.model_executor
-        original = _weakly(executor.collective_rpc)
 
-        def collective_rpc(*args: object, **kwargs: object) -> object:
+        def collective_rpc(call: Callable[..., object], *args: object, **kwargs: object) -> object:
             method = args[0] if args else kwargs.get("method")
             if method is not _in_rank:
                 called(method if isinstance(method, str) else "")
-            return original()(*args, **kwargs)
+            return call(*args, **kwargs)
 
-        executor.collective_rpc = collective_rpc
+        _wrap(self._core.model_executor, "collective_rpc", collective_rpc)
 
     def observe_resets(self, ended: Callable[[bool], None]) -> None:
         """Report each reset of the engine's prefix cache, and whether it has succeeded."""
-        original = _weakly(self._core.reset_prefix_cache)
 
-        def reset_prefix_cache(*args: object, **kwargs: object) -> object:
-            succeeded = False
+        def reset_prefix_cache(call: Callable[..., object], *args: object, **kwargs: object) -> object:
+            succeeded: object = False
             try:
-                succeeded = original()(*args, **kwargs)
+                succeeded = call(*args, **kwargs)
             finally:
                 ended(succeeded is True)
             return succeeded
 
-        # vLLM converts the arguments of remote calls by the signature.
-        reset_prefix_cache.__signature__ = inspect.signature(original())  # type: ignore[attr-defined]
-        self._core.reset_prefix_cache = reset_prefix_cache
+        _wrap(self._core, "reset_prefix_cache", reset_prefix_cache)
+
+    def observe_pauses(self, resets: Callable[[bool], None]) -> None:
+        """Report when a pause or a sleep begins to reset the engine's caches, and when that has ended."""
+
+        def reset_caches(call: Callable[..., object], *args: object, **kwargs: object) -> object:
+            resets(True)  # noqa: FBT003 - a callback
+            try:
+                return call(*args, **kwargs)
+            finally:
+                resets(False)  # noqa: FBT003
+
+        _wrap(self._core, "_reset_caches", reset_caches)
+
+    def before_standstill(self, prepare: Callable[[], None]) -> None:
+        """Call a function before a pause or a sleep takes effect, and before each reset that no running request prevents."""
+
+        def reset_prefix_cache(call: Callable[..., object], *args: object, **kwargs: object) -> object:
+            if not self.scheduler.running or (args[0] if args else kwargs.get("reset_running_requests")):
+                prepare()
+            return call(*args, **kwargs)
+
+        _wrap(self._core, "reset_prefix_cache", reset_prefix_cache)
+        _precede(self._core, "_finish_pause", prepare)
+
+    def before_steps(self, prepare: Callable[[], None]) -> None:
+        """Call a function before each further step is scheduled."""
+        _precede(self.scheduler, "schedule", prepare)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +126,26 @@ def _in_rank(worker: object, function: Callable[..., T], *args: object) -> T | _
 
 def _is_core(candidate: object) -> bool:
     return any(base.__name__ == "EngineCore" for base in type(candidate).__mro__)
+
+
+def _wrap(owner: object, name: str, wrapper: Callable[..., object]) -> None:
+    """Replace a method of an object. ``wrapper`` gets that method, and then its arguments."""
+    original = _weakly(getattr(owner, name))
+
+    def wrapped(*args: object, **kwargs: object) -> object:
+        return wrapper(original(), *args, **kwargs)
+
+    # vLLM converts the arguments of remote calls by the signature.
+    wrapped.__signature__ = inspect.signature(original())  # type: ignore[attr-defined]
+    setattr(owner, name, wrapped)
+
+
+def _precede(owner: object, name: str, prepare: Callable[[], None]) -> None:
+    def prepared(call: Callable[..., object], *args: object, **kwargs: object) -> object:
+        prepare()
+        return call(*args, **kwargs)
+
+    _wrap(owner, name, prepared)
 
 
 def _weakly(method: Callable[..., Any]) -> Callable[[], Any]:

@@ -40,7 +40,7 @@ def connector(error: Exception) -> type:
         base.__init__(self, *args, **kwargs)
         config = next(one for one in (*args, *kwargs.values()) if hasattr(one, "kv_transfer_config"))
         if self.role.name != "WORKER":
-            _report(config, config.kv_transfer_config.kv_connector_extra_config, _reason(error))
+            _report(config, config.kv_transfer_config.kv_connector_extra_config, _reason(error), is_connector=True)
 
     answers = {
         "build_connector_meta": metadata(),
@@ -61,7 +61,7 @@ def tier(error: Exception) -> type:
         inherited, settings = hooks.split_arguments(base, kwargs)
         base.__init__(self, *args, **inherited)
         self.jobs = []
-        _report(None, settings, _reason(error))
+        _report(None, settings, _reason(error), is_connector=False)
 
     def submit(self: Any, *args: Any, **kwargs: Any) -> None:  # noqa: ANN401 - unknown classes
         self.jobs += [one.job_id for one in (*args, *kwargs.values()) if hasattr(one, "job_id")]
@@ -74,21 +74,23 @@ def tier(error: Exception) -> type:
     return _complete("WeftTier", (base,), members, {"lookup": lookup.MISS, "on_new_request": context()})
 
 
-def report_failure(config: Any, settings: Mapping[str, Any], where: str, error: Exception) -> None:  # noqa: ANN401 - unknown classes
+def report_failure(config: Any, settings: Mapping[str, Any], where: str, error: Exception, *, is_connector: bool = False) -> None:  # noqa: ANN401
     """Report that weft is off because of an error. ``config``: the engine's; ``None`` for that of the engine that is starting."""
     if isinstance(error, UnsupportedError):
-        _report(config, settings, str(error))
+        _report(config, settings, str(error), is_connector=is_connector)
     else:
-        _report(config, settings, f"{where} failed ({type(error).__name__}: {error}); {versions.advice()}", error)
+        reason = f"{where} failed ({type(error).__name__}: {error}); {versions.advice()}"
+        _report(config, settings, reason, error, is_connector=is_connector)
 
 
-def _report(config: Any, settings: Mapping[str, Any], reason: str, error: Exception | None = None) -> None:  # noqa: ANN401
+def _report(config: Any, settings: Mapping[str, Any], reason: str, error: Exception | None = None, *, is_connector: bool) -> None:  # noqa: ANN401
     models, data_rank = [], None
     with contextlib.suppress(Exception):
         config = config or Core().config
         models = names.served_names(config)
-        is_connector = settings is config.kv_transfer_config.kv_connector_extra_config
         data_rank = names.data_rank_of(config) if is_connector else names.tier_rank_of(config)
+        # The report lasts as long as the process.
+        settings = names.placed(settings, data_rank, owner=off)
     off.report(logger, settings, reason, error, models=models, data_rank=data_rank)
 
 

@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
+import argparse
 import re
-from typing import TYPE_CHECKING
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import yaml
+
+from weft_kv import endpoint
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
@@ -36,3 +44,24 @@ def is_replica(engine_id: str) -> bool:
 def tier_rank_of(config: VllmConfig) -> int | None:
     """As ``data_rank_of``, for an engine with the tier, where a rank with a URL of its own is number 0."""
     return config.parallel_config.data_parallel_rank_local if is_replica(config.kv_transfer_config.engine_id) else None
+
+
+def placed(given: Mapping[str, Any], data_rank: int | None, *, owner: object) -> dict[str, Any]:
+    """Return the user's settings with the engine's name and URL (``endpoint.placed``)."""
+    return endpoint.placed(given, address_of(sys.argv), data_rank, owner=owner)
+
+
+def address_of(command: list[str]) -> endpoint.Address:
+    """Return where a server listens. vLLM does not tell its engine core, but that process inherits the command line."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False, exit_on_error=False)
+    for flags in (["--host"], ["--port"], ["--config"], ["--ssl-certfile", "--ssl_certfile"]):
+        parser.add_argument(*flags, default=argparse.SUPPRESS)
+    # The flags of another program that embeds vLLM may mean anything.
+    is_server = command[1:2] == ["serve"] or any(name.endswith("api_server.py") for name in command[:1])
+    try:
+        options = vars(parser.parse_known_args(command[1:] if is_server else [])[0])
+        in_file = yaml.safe_load(Path(options["config"]).read_bytes()) if "config" in options else None
+        options = {name.replace("-", "_"): value for name, value in dict(in_file or {}).items()} | options
+        return endpoint.Address(options.get("host") or "", int(options.get("port", 8000)), bool(options.get("ssl_certfile")))
+    except (argparse.ArgumentError, OSError, ValueError, yaml.YAMLError):
+        return endpoint.Address()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import dataclass, field
 from typing import Self
 
@@ -36,23 +35,18 @@ class Transfer:
 class LoadOrder:
     """Load blocks from the node into pages of the engine."""
 
-    number: int
-    """Number of the order. The scheduler keeps the node's blocks pinned until every rank has pinned them."""
-    request_id: str
-    transfers: list[Transfer] = field(default_factory=list)
-    """Without any, the load fails."""
+    transfers: list[Transfer]
     owner: bytes = b""
     """Tag of the tenant whose quota covers the blocks that have to be fetched (``BlockHasher.owner``)."""
-    is_divisible: bool = False
-    """Whether the engine can use the front if the rest is missing. It cannot with several groups, or with a window."""
+    first_block: int = 0
+    """Where in its prompt the first transfer begins."""
+    number: int = 0
 
 
 @dataclass(slots=True)
 class SaveOrder:
     """Save pages of the engine that this step completes."""
 
-    number: int
-    """Number of the order. The engine keeps the pages until every rank has finished it."""
     transfers: list[Transfer]
     owner: bytes
     """Tag of their tenant (``BlockHasher.owner``)."""
@@ -60,6 +54,7 @@ class SaveOrder:
     """Blocks of the prefix before these, for ``Client.extend`` at the other hosts' nodes; the scheduler calls it at its own."""
     compared: list[Transfer] = field(default_factory=list)
     """Blocks that the node has, and that were computed to verify them."""
+    number: int = 0
 
 
 @dataclass(slots=True)
@@ -68,6 +63,8 @@ class Orders(KVConnectorMetadata):  # type: ignore[misc]  # vLLM has no types he
 
     loads: list[LoadOrder] = field(default_factory=list)
     saves: list[SaveOrder] = field(default_factory=list)
+    cancelled: list[int] = field(default_factory=list)
+    """Numbers of earlier orders."""
     idle: bool = False
     """Whether the engine has nothing to compute."""
 
@@ -86,14 +83,25 @@ class Comparison:
 
 
 @dataclass(slots=True)
-class Done(KVConnectorWorkerMetadata):  # type: ignore[misc]  # vLLM has no types here
-    """Orders that ranks have finished: their blocks need not be kept any longer."""
+class Outcome:
+    """How an order has ended in one rank, which no longer touches its pages."""
 
-    orders: Counter[int] = field(default_factory=Counter)
-    """Number of the order → how many ranks."""
-    comparisons: list[tuple[int, Comparison]] = field(default_factory=list)
-    """Each with the number of its order."""
+    number: int
+    is_done: bool = False
+    """Else it has failed, or was cancelled."""
+    loaded_blocks: int = 0
+    """Leading blocks of a load's first transfer that have arrived."""
+    comparison: Comparison | None = None
+
+
+@dataclass(slots=True)
+class Report(KVConnectorWorkerMetadata):  # type: ignore[misc]  # vLLM has no types here
+    """What ranks tell the scheduler."""
+
+    outcomes: list[Outcome] = field(default_factory=list)
+    failure: str = ""
+    """Why a rank cannot go on."""
 
     def aggregate(self, other: Self) -> Self:
-        """Add up the ranks of two messages."""
-        return type(self)(self.orders + other.orders, self.comparisons + other.comparisons)
+        """Join the reports of two ranks."""
+        return type(self)(self.outcomes + other.outcomes, self.failure or other.failure)

@@ -1,33 +1,25 @@
-"""What the KV of each request is computed from besides its tokens: weights, adapter and media, by their content.
-
-vLLM's own caches know these only by name. Once a name has stood for two contents, a hit in them may be stale, and weft must
-not store what follows from it.
-"""
+"""What the KV of each request is computed from besides its tokens: weights, adapter and media, by their content."""
 
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict
-from collections.abc import Hashable, Iterable
+from collections.abc import Collection, Hashable, Iterable
 from dataclasses import dataclass
-from typing import Final
 
 from vllm.lora.request import LoRARequest
 from vllm.v1.request import Request
 
 from weft_kv._native import BlockHasher, Client, Contract
 from weft_kv.attachment import attach
-from weft_kv.fingerprint import of_text
 from weft_kv.settings import Settings
 from weft_kv.verification import Verifier
-from weft_kv.vllm import loaded, media
-from weft_kv.vllm.core import Core, RankError
+from weft_kv.vllm import media
+from weft_kv.vllm.adapters import Adapters
+from weft_kv.vllm.content_by_name import ContentByName
+from weft_kv.vllm.core import Core
 from weft_kv.vllm.weights import READING_CALLS, Weights
 
 logger = logging.getLogger("vllm.weft")
-
-NAMES_MAX: Final = 1 << 16
-"""Adapters, and media, whose contents are remembered: more than an engine's caches hold."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,21 +37,6 @@ class Origin:
     """Whether vLLM's encoder cache may have something else for one of the media."""
 
 
-class _Meanings:
-    """What names have stood for since one of vLLM's caches was last emptied."""
-
-    def __init__(self) -> None:
-        self.contents: OrderedDict[Hashable, Hashable] = OrderedDict()
-
-    def record(self, name: Hashable, content: Hashable) -> bool:
-        """Record that a name stands for a content. Returns whether it always has."""
-        is_same = self.contents.pop(name, content) == content
-        self.contents[name] = content if is_same else None
-        if len(self.contents) > NAMES_MAX:
-            self.contents.popitem(last=False)
-        return is_same
-
-
 class Origins:
     """The origins of an engine's requests. It attaches the engine, and keeps the node informed of its identity."""
 
@@ -72,15 +49,15 @@ class Origins:
         self._contract = contract
         self._offloads = offloads
         self._is_clearing = False
+        self._is_pausing = False
         self._weights = Weights(core, settings)
-        self._adapters: dict[int, str] = {}
-        """Checksums of the adapters that the ranks have, by ID. They load and evict others only for an ID that is missing."""
-        self._unreadable: set[int] = set()
-        """Adapters for which the ranks are not asked again in every step."""
-        self._in_prefix_cache = _Meanings()
-        self._in_encoder_cache = _Meanings()
+        self._adapters = Adapters(core)
+        self._of_last_step: object = None
+        self._in_prefix_cache = ContentByName()
+        self._in_encoder_cache = ContentByName()
         core.observe_calls(self._called)
         core.observe_resets(self._reset)
+        core.observe_pauses(self._pausing)
         self.client: Client = attach(settings, contract, data_rank=data_rank, identity=self._weights.revision.identity)
         self.verifier = self._new_verifier()
         """That of the present revision."""
@@ -92,13 +69,13 @@ class Origins:
 
     def is_at_hand(self, request: Request) -> bool:
         """Whether ``of`` need not ask the ranks, which it may do only when the engine is about to compute."""
-        return self._weights.is_known and self._adapter(request.lora_request) is not None
+        return self._weights.is_known and self._adapters.checksum(request.lora_request) is not None
 
     def of(self, request: Request) -> Origin | None:
         """Return the origin of a request; ``None`` if it has to bypass weft."""
         lora = request.lora_request
-        self._refresh([lora] if lora else [])
-        revision, adapter = self._weights.revision.digest, self._adapter(lora)
+        self.refresh([lora] if lora else [])
+        revision, adapter = self._weights.revision.digest, self._adapters.checksum(lora)
         digests = [media.digest_of(feature) for feature in request.mm_features]
         are_fresh = [
             # The identifier differs from the hash if the adapter changes the encoder.
@@ -133,7 +110,7 @@ class Origins:
     def holds(self, request: Request, origin: Origin) -> bool:
         """Whether the engine computes a request from this origin, as far as is known."""
         lora = request.lora_request
-        has_adapter = lora is None or self._adapters.get(lora.lora_int_id, origin.adapter) == origin.adapter
+        has_adapter = lora is None or self._adapters.checksums.get(lora.lora_int_id, origin.adapter) == origin.adapter
         return has_adapter and self._weights.is_known and origin.revision == self._weights.revision.digest
 
     def admit(self, request: Request, origin: Origin, *, has_own_hit: bool) -> bool:
@@ -144,54 +121,37 @@ class Origins:
             return False
         return True
 
-    def step_begins(self, request_ids: Iterable[str]) -> None:
-        """The engine is about to compute these requests, and at least one."""
+    def step_begins(self, request_ids: Iterable[str]) -> bool:
+        """The engine is about to compute these requests, and at least one. Returns whether ``holds`` may answer differently."""
         loras: dict[int, LoRARequest] = {}
         if self._core.config.lora_config is not None:
+            requests = self._core.scheduler.requests
             for request_id in request_ids:
-                lora = self._core.scheduler.requests[request_id].lora_request
+                lora = requests[request_id].lora_request
                 if lora is not None and (lora.load_inplace or lora.lora_int_id not in loras):
                     loras[lora.lora_int_id] = lora
-        self._refresh(list(loras.values()))
-        if any(lora.load_inplace for lora in loras.values()):
-            # The step reads such an adapter's files again, and may evict others.
-            self._adapters = {number: "" if lora.load_inplace else self._adapters[number] for number, lora in loras.items()}
+        self.refresh(loras.values())
+        self._adapters.step_begins(loras.values())
         for lora in (None, *loras.values()):
-            self._in_prefix_cache.record(_name(lora), (self._weights.revision.digest, self._adapter(lora)))
+            self._in_prefix_cache.record(_name(lora), (self._weights.revision.digest, self._adapters.checksum(lora)))
+        before = self._of_last_step
+        self._of_last_step = self._weights.is_known, self._weights.revision.digest, self._adapters.checksums
+        return before != self._of_last_step
 
     def clear(self) -> None:
-        """Forget all earlier blocks: vLLM is told to clear its external caches."""
+        """Forget all earlier blocks: vLLM clears its external caches. A pause only does so in case the weights change."""
         self._is_clearing = True
-        self._weights.suspect(cleared=True)
+        if self._is_pausing:
+            self._weights.paused()
+        else:
+            self._weights.suspect(cleared=True)
 
-    def _refresh(self, loras: list[LoRARequest]) -> None:
+    def refresh(self, loras: Collection[LoRARequest]) -> None:
+        """Read what is in doubt of the weights, and of these adapters. The engine is about to compute with them."""
         if self._weights.refresh():
             self.client.identify(self._weights.revision.identity)
             self.verifier = self._new_verifier()
-        wanted = [lora for lora in loras if not lora.load_inplace]
-        if all(self._adapters.get(lora.lora_int_id) for lora in wanted):
-            return
-        # An empty checksum is that of no origin.
-        self._adapters = {lora.lora_int_id: "" for lora in wanted}
-        if self._unreadable & self._adapters.keys():
-            return
-        try:
-            ranks = self._core.on_ranks(loaded.adapter_checksums, wanted)
-        except RankError as error:
-            logger.warning("weft cannot read the adapters %s: %s", [lora.lora_name for lora in wanted], error)
-            self._unreadable = set(self._adapters)
-            return
-        everywhere = set(ranks[0]).intersection(*ranks)
-        self._adapters |= {number: of_text(" ".join(rank[number] for rank in ranks)) for number in everywhere}
-
-    def _adapter(self, lora: LoRARequest | None) -> str | None:
-        if lora is None:
-            return ""
-        return None if lora.load_inplace else self._adapters.get(lora.lora_int_id) or None
-
-    def _suspect_adapters(self) -> None:
-        self._adapters = dict.fromkeys(self._adapters, "")
-        self._unreadable.clear()
+        self._adapters.read(loras)
 
     def _new_verifier(self) -> Verifier:
         return Verifier(self.client, self._settings.verify_share, self._contract.block_tokens, logger)
@@ -199,15 +159,18 @@ class Origins:
     def _called(self, method: str) -> None:
         self._weights.called(method)
         if method not in READING_CALLS:
-            self._suspect_adapters()
+            self._adapters.suspect()
         if method == "reset_encoder_cache" and not self._in_prefix_cache.contents:
-            self._in_encoder_cache = _Meanings()
+            self._in_encoder_cache = ContentByName()
+
+    def _pausing(self, is_pausing: bool) -> None:  # noqa: FBT001 - a callback
+        self._is_pausing = is_pausing
 
     def _reset(self, succeeded: bool) -> None:  # noqa: FBT001 - a callback
         self._weights.suspect()
-        self._suspect_adapters()
+        self._adapters.suspect()
         if succeeded and (self._is_clearing or not self._offloads):
-            self._in_prefix_cache = _Meanings()
+            self._in_prefix_cache = ContentByName()
         self._is_clearing = False
 
 

@@ -6,6 +6,7 @@ order, whatever the strides. One torch operation a layer copies a whole batch of
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -19,7 +20,7 @@ from weft_kv.vllm.streams import Streams
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from weft_kv._native import Client, Lookup, Stored
+    from weft_kv._native import Client, Lookup, Permit, Stored
     from weft_kv.settings import Settings
     from weft_kv.vllm.layers import Layer
     from weft_kv.vllm.orders import Transfer
@@ -39,7 +40,7 @@ class Pages:
         self.plan = plan
         self.streams = Streams(next(iter(views.values())).device)
         self._staging = staging.take(self.streams.device)
-        self._direct = settings.device_copies
+        self._settings = settings
         self._count = max(1, settings.staging_bytes // plan.slot_bytes)
         """Number of rows."""
 
@@ -52,20 +53,26 @@ class Pages:
         return self._rows(1)
 
     def device_copies(self) -> DeviceCopies | None:
-        """Return copies of blocks without these rows, if the device and the cache's layout allow it."""
-        runs = self.plan.slots[0][None]
-        is_regular = len({(run.layer.group, run.size) for run in runs}) == 1 and len(runs) * runs[0].size == self.plan.slot_bytes
-        if not is_regular or not self._direct:
-            return None
-        return DeviceCopies.of([self._views[run.layer] for run in runs], len(runs[0].pages), self.streams)
+        """Return copies without these rows, for the sections for which the device and the cache's layout allow it."""
+        settings = self._settings
+        return DeviceCopies.of(self._views, self.plan, self.streams, settings.pinned_bytes) if settings.device_copies else None
 
-    def store(self, client: Client, hashes: list[bytes], transfer: Transfer, ready: torch.cuda.Event | None) -> Iterator[Stored]:
+    def store(
+        self,
+        client: Client,
+        hashes: list[bytes],
+        transfer: Transfer,
+        ready: torch.cuda.Event | None,
+        permit: Permit | None = None,
+    ) -> Iterator[Stored]:
         """Store a transfer's slots under these hashes, after ``ready``, batch by batch."""
         self.streams.wait_for(ready)
         for begin in range(0, len(hashes), self._count):
             batch = hashes[begin : begin + self._count]
-            for view, numbers, part in self._parts(self._outgoing.bytes[: len(batch)], transfer, begin):
-                part.copy_(view.index_select(0, numbers.pages).view(torch.uint8).reshape(part.shape))
+            with permit or nullcontext():
+                for view, numbers, part in self._parts(self._outgoing.bytes[: len(batch)], transfer, begin):
+                    part.copy_(view.index_select(0, numbers.pages).view(torch.uint8).reshape(part.shape))
+                self.streams.settle()
             done = self._outgoing.store(client, batch)
             yield done
             if done.refused:
@@ -108,7 +115,7 @@ class Pages:
 
     def _rows(self, buffer: int) -> Rows | DeviceRows:
         memory = None if self._staging is None else self._staging[buffer]
-        return rows(self.streams, memory, self._count, self.plan.slot_bytes, direct=self._direct)
+        return rows(self.streams, memory, self._count, self.plan.slot_bytes, self._settings)
 
 
 class _Numbers:

@@ -66,6 +66,11 @@ class Plan:
     """Ranks that have the same bytes of a block, and are on the same host."""
 
     @property
+    def is_divisible(self) -> bool:
+        """Whether the engine can use the front of a hit without the rest. It cannot with several groups, or with a window."""
+        return len(self.groups) == 1 and self.groups[0].reach is None
+
+    @property
     def tails(self) -> list[Tail]:
         """The tails of a block."""
         return [section.tail for section in self.sections if section.tail is not None]

@@ -34,6 +34,11 @@ class Prefix:
         """Count the blocks that a prompt of so many tokens can load. The engine computes one token at least, to get an output."""
         return max(0, tokens - max(1, self._lookahead)) // self._tokens
 
+    def lacking(self, local_tokens: int) -> range:
+        """Return the blocks that the request can load after the device's hit."""
+        end = self.loadable(self.request.num_tokens)
+        return range(min(local_tokens // self._tokens, end), end)
+
     def complete(self, computed: int) -> int:
         """Count the blocks that are final once so many tokens are computed. Those beyond the known ones are a draft's guesses."""
         final = min(computed - max(0, self._lookahead - 1), int(self.request.num_tokens) - self._lookahead)
@@ -41,12 +46,16 @@ class Prefix:
 
     def first(self, count: int) -> list[bytes]:
         """Hashes of the first ``count`` blocks. All of their tokens have to be known."""
+        return self.hashed(count)[:count]
+
+    def hashed(self, count: int) -> list[bytes]:
+        """As ``first``, but no copy, which would take longer than a step's other work: further hashes may follow."""
         have = len(self._hashes)
         if count > have:
             tokens = self.request.all_token_ids[have * self._tokens : count * self._tokens]
             parent = self._hashes[-1] if have else None
             self._hashes += self._hasher.hash(tokens, before=have, parent=parent, extra=self._extra(have, count))
-        return self._hashes[:count]
+        return self._hashes
 
     def _extra(self, first: int, end: int) -> dict[int, list[bytes]]:
         """Media in each block, and where in it each begins; then the tokens after it. Blocks are numbered from ``first``."""

@@ -16,6 +16,7 @@ from weft_kv.vllm.streams import handle_of
 
 if TYPE_CHECKING:
     from weft_kv._native import Client, Lookup, Stored
+    from weft_kv.settings import Settings
     from weft_kv.vllm.streams import Streams
 
 logger = logging.getLogger("vllm.weft")
@@ -50,13 +51,21 @@ class Rows:
 class DeviceRows:
     """Rows that are copied directly between a GPU and the node's memory."""
 
-    def __init__(self, streams: Streams, memory: torch.Tensor) -> None:
+    def __init__(self, streams: Streams, memory: torch.Tensor, pinned_bytes: int) -> None:
         self._streams = streams
         self.bytes: torch.Tensor = memory
         """The rows."""
         count, row_bytes = memory.shape
         address = self.bytes.data_ptr()
-        self._copier = GpuCopier(streams.number, [address], blocks=count, block_bytes=row_bytes, stride_bytes=row_bytes, ratio=1)
+        self._copier = GpuCopier(
+            streams.number,
+            [address],
+            blocks=count,
+            block_bytes=row_bytes,
+            stride_bytes=row_bytes,
+            ratio=1,
+            pinned_bytes=pinned_bytes,
+        )
 
     def load(self, lookup: Lookup, first: int, count: int) -> int:
         """As ``Rows.load``."""
@@ -68,7 +77,7 @@ class DeviceRows:
         return self._copier.store(client, hashes, list(range(len(hashes))), after=handle_of(filled))
 
 
-def rows(streams: Streams, staging: torch.Tensor | None, count: int, row_bytes: int, *, direct: bool) -> Rows | DeviceRows:
+def rows(streams: Streams, staging: torch.Tensor | None, count: int, row_bytes: int, settings: Settings) -> Rows | DeviceRows:
     """Return rows in the GPU's reserved memory, which are copied directly if that is wanted and possible."""
     if staging is None or len(staging) < count * row_bytes:
         if streams.on_gpu:
@@ -76,9 +85,9 @@ def rows(streams: Streams, staging: torch.Tensor | None, count: int, row_bytes: 
             logger.warning("weft: copying layer by layer, which is slow, since it has no buffer on the GPU: %s", remedy)
         return Rows(streams, None, count, row_bytes)
     memory = staging[: count * row_bytes].view(count, row_bytes)
-    if direct:
+    if settings.device_copies:
         try:
-            return DeviceRows(streams, memory)
+            return DeviceRows(streams, memory, settings.pinned_bytes)
         except RuntimeError as error:
             logger.warning("weft: torch copies this engine's KV cache between GPU and host: %s", error)
     return Rows(streams, memory, count, row_bytes)

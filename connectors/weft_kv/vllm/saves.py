@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from vllm.v1.core.kv_cache_manager import KVCacheManager
-from vllm.v1.core.sched.output import SchedulerOutput
 
-from weft_kv.vllm.open_orders import OpenOrders
-from weft_kv.vllm.orders import Comparison, SaveOrder, Transfer
+from weft_kv._native import Lookup
+from weft_kv.vllm.held_pages import HeldPages
+from weft_kv.vllm.orders import Comparison, Outcome, SaveOrder, Transfer
 from weft_kv.vllm.origins import Origins
 from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.prefix import Prefix
@@ -19,55 +19,81 @@ from weft_kv.vllm.transfers import Checkpoints, PagedPrefix
 class Progress:
     """How far the blocks of a request are saved."""
 
-    saved: int = 0
+    saved_blocks: int = 0
     """Leading blocks that the node has, or that have an order to save them."""
     withheld: range = range(0)
     """Blocks that the node has, and that the engine computes to verify them. Those before were loaded."""
+    lookup: Lookup | None = None
+    """Until it is answered, the node is taken to have what the device has."""
+    gap: int | None = None
+    """The first block that the device has, and that the node has lost. No other engine gets past it."""
+    fills_gap: bool = False
+    """Whether it is saved again even if no new block follows: that evicts nothing, or a router relies on it."""
+
+    def read_lookup(self) -> None:
+        """Learn of a gap, if the node has answered."""
+        if self.lookup is not None and self.lookup.done:
+            self.gap = self.lookup.stored if self.lookup.stored < self.withheld.start else None
+            self.fills_gap |= self.lookup.has_room
+            self.lookup = None
+
+    def first_to_save(self, end: int) -> int:
+        """Return where a save of the first ``end`` blocks begins."""
+        self.read_lookup()
+        if self.gap is not None and (self.fills_gap or end > self.withheld.start):
+            self.saved_blocks, self.gap = self.gap, None
+        return self.saved_blocks
 
 
 class Saves:
     """The saves of one engine."""
 
-    def __init__(self, origins: Origins, plan: Plan, cache: KVCacheManager, open_orders: OpenOrders) -> None:
+    def __init__(self, origins: Origins, plan: Plan, cache: KVCacheManager, held: HeldPages) -> None:
         self._origins = origins
         self._plan = plan
-        self._pool = cache.block_pool
-        self._open_orders = open_orders
+        self._cache = cache
+        self._held = held
         interval = cache.kv_cache_config.prefix_cache_retention_interval
         self._interval = 1 if interval is None else -(-interval // plan.block_tokens)
+        self._has_tails = bool(plan.tails)
         self._has_further_hosts = len({part[0].host for part in plan.parts}) > 1
+        self._section_bytes = [len(slots) * plan.ranks[0].slot_bytes for slots in plan.ranks[0].slots]
+        """What a rank copies of a block."""
+        self._ordered: set[bytes] = set()
+        """Blocks of the open orders: requests that arrive together save their common prefix once."""
 
-    def orders(
-        self, step: SchedulerOutput, prefix: Prefix, progress: Progress, tokens: range, scope: str | None
-    ) -> list[SaveOrder]:
-        """Return the order for a request of which the step computes these tokens, if there is anything to save."""
-        request, size = prefix.request, self._plan.block_tokens
-        # After a failed load the engine computes, and weft saves, again from here on.
-        first = min(progress.saved, tokens.start // size)
-        end = prefix.complete(tokens.stop)
+    def order(self, prefix: Prefix, progress: Progress, end: int, states: list[tuple[int, int, int]], scope: str | None) -> None:
+        """Save what is new of a request's first ``end`` blocks. ``states``: group, page and tokens of those that vLLM offers."""
+        first, hashes = progress.first_to_save(end), prefix.hashed(end)
         if end > first > 0:
             # A save has only the new blocks. Tell the node which prefix they continue, so that it evicts them before that prefix.
-            end = self._origins.client.extend(prefix.first(end), first)
-        progress.saved = max(first, end)
-        offered = step.kv_connector_block_state.boundary_state_offloads.get(request.request_id, [])
-        if end <= first and not offered:
-            return []
+            end = self._origins.client.extend(hashes, first, end=end)
+        progress.saved_blocks = max(first, end)
+        if end <= first and not states:
+            return
 
-        paged = PagedPrefix(self._plan, prefix.first(end), step.kv_connector_block_state.get_block_ids(request.request_id))
-        withheld = range(max(first, progress.withheld.start), min(end, progress.withheld.stop))
+        paged = PagedPrefix(self._plan, hashes, self._cache.get_blocks(prefix.request.request_id).blocks)
+        tails = self._tails(prefix, paged, range(first, end), states, progress) if self._has_tails else []
+        compared = paged.blocks(range(max(first, progress.withheld.start), min(end, progress.withheld.stop)))
+        while first < end and hashes[first] in self._ordered:
+            first += 1
+        blocks = paged.blocks(range(first, end))
+        if blocks or tails or compared:
+            before = hashes[:first] if self._has_further_hosts else []
+            self._open(SaveOrder(blocks + tails, prefix.owner, before, compared), blocks[0].hashes if blocks else [], scope)
+
+    def _tails(
+        self, prefix: Prefix, paged: PagedPrefix, blocks: range, states: list[tuple[int, int, int]], progress: Progress
+    ) -> list[Transfer]:
+        request, size = prefix.request, self._plan.block_tokens
         checkpoints = Checkpoints(
             prefix.loadable(request.num_prompt_tokens), request.shared_prefix_boundary // size, self._interval
         )
-        kept = self._cached_states(paged, range(first, end))
-        for group, page, boundary in offered:
-            if boundary % size == 0 and progress.withheld.start < boundary // size <= end:
+        kept = self._cached_states(paged, blocks)
+        for group, page, boundary in states:
+            if boundary % size == 0 and progress.withheld.start < boundary // size <= blocks.stop:
                 kept[boundary // size - 1, group] = page
-        transfers = paged.blocks(range(first, end)) + paged.windows(range(first, end), checkpoints) + paged.states(kept)
-        if not transfers:
-            return []
-        compared = paged.blocks(withheld)
-        before = prefix.first(first) if self._has_further_hosts else []
-        return [SaveOrder(self._keep(transfers + compared, scope), transfers, prefix.owner, before, compared)]
+        return paged.windows(blocks, checkpoints) + paged.states(kept)
 
     def _cached_states(self, paged: PagedPrefix, blocks: range) -> dict[tuple[int, int], int]:
         """Return the states after these blocks that are in vLLM's prefix cache. It offers only new ones."""
@@ -76,21 +102,19 @@ class Saves:
             for block in blocks if group.is_state else ():
                 boundary = (block + 1) * self._plan.block_tokens
                 page = paged.tables[number][boundary // group.page_tokens - 1]
-                if page and self._pool.blocks[page].block_hash_num_tokens == boundary:
-                    kept[block, number] = page
+                if page.block_id and page.block_hash_num_tokens == boundary:
+                    kept[block, number] = page.block_id
         return kept
 
-    def _keep(self, transfers: list[Transfer], scope: str | None) -> int:
-        """Open an order that keeps the pages of transfers in the engine. Returns its number."""
-        numbers = dict.fromkeys(page for transfer in transfers for page in transfer.pages_from(0))
-        pages = [self._pool.blocks[page] for page in numbers]
-        self._pool.touch(pages)
-        # That of the weights which have computed them.
+    def _open(self, order: SaveOrder, hashes: list[bytes], scope: str | None) -> None:
+        # That of the weights which have computed the blocks.
         verifier = self._origins.verifier
 
-        def finish(comparisons: list[Comparison]) -> None:
-            self._pool.free_blocks(pages[::-1])
-            if worst := max(comparisons, key=Comparison.severity, default=None):
+        def ended(outcomes: list[Outcome]) -> None:
+            self._ordered.difference_update(hashes)
+            if comparisons := [outcome.comparison for outcome in outcomes if outcome.comparison]:
+                worst = max(comparisons, key=Comparison.severity)
                 verifier.record(worst.blocks, worst.deviation, worst.tolerance, scope)
 
-        return self._open_orders.open(finish, pages)
+        self._ordered.update(hashes)
+        self._held.save(order, sum(len(one.hashes) * self._section_bytes[one.section] for one in order.transfers), ended)

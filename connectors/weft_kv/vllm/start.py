@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import weakref
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import torch
@@ -25,11 +25,14 @@ from weft_kv.vllm.comparison import Comparator
 from weft_kv.vllm.contract import derive
 from weft_kv.vllm.core import Core
 from weft_kv.vllm.groups import groups_of
+from weft_kv.vllm.held_pages import HeldPages
 from weft_kv.vllm.layers import RankCache, host_of, views_of
 from weft_kv.vllm.names import data_rank_of, rank_of
+from weft_kv.vllm.orders import Report
 from weft_kv.vllm.origins import Origins
 from weft_kv.vllm.pages import Pages
 from weft_kv.vllm.plan import Plan
+from weft_kv.vllm.request_queue import RequestQueue
 from weft_kv.vllm.scheduler import SchedulerHalf
 from weft_kv.vllm.tier_events import TierEvents
 from weft_kv.vllm.worker import WorkerHalf
@@ -53,35 +56,29 @@ class Rank:
         _RANKS[_key(self.config)] = self
 
 
-def engine(config: VllmConfig, cache: KVCacheManager) -> SchedulerHalf:
+def engine(core: Core, config: VllmConfig, cache: KVCacheManager, settings: Settings) -> SchedulerHalf:
     """Attach the engine and its ranks. Raises ``UnsupportedError``."""
-    settings, core, data_rank = _settings(config), Core(), data_rank_of(config)
+    data_rank = data_rank_of(config)
     plan, contracts = derive(config, groups_of(cache), core.on_ranks(describe_cache), settings)
     contract = Contract(**contracts[host_of(config, settings)])
-    # Among several connectors, each has a configuration of its own. vLLM takes the policy from the outermost.
-    outermost = core.config.kv_transfer_config
-    policy = outermost.kv_load_failure_policy
-    if policy != "recompute":
-        message = "weft only saves: with kv_load_failure_policy '%s', a failed load would fail its request; set 'recompute'"
-        logger.warning(message, policy)
     try:
-        core.on_ranks(attach_rank, plan, contracts)
+        core.on_ranks(attach_rank, plan, contracts, settings.endpoint)
         origins = Origins(core, settings, contract, data_rank)
     except Exception:
         core.on_ranks(detach_rank)
         raise
-    logger.info("weft: endpoint %s at %s, %r", endpoint_of(settings, data_rank), settings.socket, contract)
-    may_load = policy == "recompute"
+    logger.info("weft: endpoint %s (%s) at %s, %r", endpoint_of(settings, data_rank), settings.url, settings.socket, contract)
+    queue = RequestQueue(core)
+    held = HeldPages(queue, cache.block_pool, len(plan.ranks), lambda last: core.on_ranks(stop_rank, last, settings.deadline))
+    events = TierEvents.of(core, cache, plan, origins, settings)
     return SchedulerHalf(
-        origins,
-        plan,
-        cache,
-        settings,
-        may_load=may_load,
-        lookahead=config.num_prefill_lookahead_tokens,
-        events=TierEvents.of(core, cache, plan, origins, settings) if may_load else None,
-        is_one_of_several=outermost.kv_connector != config.kv_transfer_config.kv_connector,
+        config, settings, origins, plan, cache, queue, held, events, is_one_of_several=is_one_of_several(core, config)
     )
+
+
+def is_one_of_several(core: Core, config: VllmConfig) -> bool:
+    """Whether the engine has other connectors. Each then has a configuration of its own."""
+    return bool(core.config.kv_transfer_config.kv_connector != config.kv_transfer_config.kv_connector)
 
 
 def describe_cache(worker: Any) -> RankCache:
@@ -91,10 +88,10 @@ def describe_cache(worker: Any) -> RankCache:
     return RankCache(rank_of(rank.config), host, tuple(views_of(rank.caches, rank.declared)))
 
 
-def attach_rank(worker: Any, plan: Plan, contracts: Mapping[str, Mapping[str, Any]]) -> None:
+def attach_rank(worker: Any, plan: Plan, contracts: Mapping[str, Mapping[str, Any]], endpoint: str) -> None:
     """Attach this rank with the contract of its host."""
     rank = _RANKS[_key(worker.vllm_config)]
-    config, settings = rank.config, _settings(rank.config)
+    config, settings = rank.config, replace(_settings(rank.config), endpoint=endpoint)
     host, own = host_of(config, settings), plan.ranks[rank_of(config)]
     contract = Contract(**contracts[host])
     views = views_of(rank.caches, rank.declared)
@@ -102,6 +99,15 @@ def attach_rank(worker: Any, plan: Plan, contracts: Mapping[str, Mapping[str, An
     comparator = Comparator(views, own, _draft_layers(worker), quantised=config.quant_config is not None)
     names = None if host == next(iter(contracts)) else BlockHasher(contract)
     rank.half = WorkerHalf(attach(settings, contract, rank_of(config), data_rank_of(config)), pages, comparator, settings, names)
+
+
+def stop_rank(worker: Any, last_number: int, grace: float) -> Report:
+    """End this rank's orders up to a number. Saves get ``grace`` seconds to finish."""
+    half = _RANKS[_key(worker.vllm_config)].half
+    if half is None:
+        return Report()
+    half.orders.stop(last_number, grace)
+    return Report(half.orders.take())
 
 
 def detach_rank(worker: Any) -> None:

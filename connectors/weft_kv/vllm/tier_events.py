@@ -76,8 +76,8 @@ class TierEvents:
     def describe(self, prefix: Prefix, blocks: range) -> None:
         """Describe blocks of a request that the node has, or that have an order to save them."""
         self._follow()
-        hashes = prefix.first(blocks.stop)
-        for at in self._feed.undescribed(hashes[blocks.start :]):
+        hashes = prefix.hashed(blocks.stop)
+        for at in self._feed.undescribed(hashes[blocks.start : blocks.stop]):
             block = blocks[at]
             if (content := self._descriptions.describe(prefix.request, block)) is not None:
                 self._feed.describe(hashes[block], hashes[block - 1] if block else None, block, content)

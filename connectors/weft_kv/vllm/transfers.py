@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from vllm.v1.core.kv_cache_utils import KVCacheBlock
+
 from weft_kv.vllm.orders import Transfer
 from weft_kv.vllm.plan import Plan
 
@@ -29,22 +31,23 @@ class Checkpoints:
         return is_periodic or block >= self.prompt - 1 - span or self.branch - span <= block < self.branch
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class PagedPrefix:
     """The blocks of a request, and its pages in the engine."""
 
     plan: Plan
     hashes: Sequence[bytes]
-    tables: Sequence[Sequence[int]]
+    tables: Sequence[Sequence[KVCacheBlock]]
     """Pages of each group, from token 0."""
 
-    def to_load(self, local: int) -> list[Transfer]:
-        """Return what makes all blocks usable in an engine that has the first ``local`` tokens."""
-        had = [local // group.page_tokens for group in self.plan.groups]
-        lacking = PagedPrefix(self.plan, self.hashes, [[0] * n + [*table[n:]] for n, table in zip(had, self.tables, strict=True)])
+    def to_load(self, had_pages: Sequence[int]) -> list[Transfer]:
+        """Return what makes all blocks usable in an engine that has so many leading pages of each group."""
+        tables = [[KVCacheBlock(0)] * had + [*table[had:]] for had, table in zip(had_pages, self.tables, strict=True)]
+        lacking = PagedPrefix(self.plan, self.hashes, tables)
+        local_tokens = min(had * group.page_tokens for had, group in zip(had_pages, self.plan.groups, strict=True))
         transfers = []
         for number, section in enumerate(self.plan.sections):
-            first = max(local // self.plan.block_tokens, len(self.hashes) - section.tail.span if section.tail else 0)
+            first = max(local_tokens // self.plan.block_tokens, len(self.hashes) - section.tail.span if section.tail else 0)
             while first < len(self.hashes) and not any(lacking._pages(number, first)):
                 first += 1
             transfers += lacking._transfer(number, range(first, len(self.hashes)))
@@ -52,6 +55,9 @@ class PagedPrefix:
 
     def blocks(self, wanted: range) -> list[Transfer]:
         """Return these blocks without tails, as far as they follow the last page that the engine has freed."""
+        whole = self._transfer(0, wanted)
+        if not whole or all(map(all, whole[0].tables.values())):
+            return whole
         first = max((block + 1 for block in wanted if not all(self._pages(0, block))), default=wanted.start)
         return self._transfer(0, range(first, wanted.stop))
 
@@ -75,13 +81,15 @@ class PagedPrefix:
         return transfers
 
     def _transfer(self, section: int, blocks: Sequence[int]) -> list[Transfer]:
+        if not blocks:
+            return []
         groups = self.plan.sections[section].pages
         tables = {group: [page for block in blocks for page in self._of_group(section, block, group)] for group in groups}
-        return [Transfer(section, [self.hashes[block] for block in blocks], tables)] if blocks else []
+        return [Transfer(section, [self.hashes[block] for block in blocks], tables)]
 
     def _pages(self, section: int, block: int) -> list[int]:
         return [page for group in self.plan.sections[section].pages for page in self._of_group(section, block, group)]
 
     def _of_group(self, section: int, block: int, group: int) -> Sequence[int]:
         end = (block + 1) * self.plan.block_tokens // self.plan.groups[group].page_tokens
-        return self.tables[group][end - self.plan.sections[section].pages[group] : end]
+        return [page.block_id for page in self.tables[group][end - self.plan.sections[section].pages[group] : end]]

@@ -79,6 +79,24 @@ def may_load(request: Request) -> bool:
     return not getattr(request, name)
 
 
+def loads_ahead(config: Any) -> bool:  # noqa: ANN401 - vLLM has no types here
+    """Whether the user has asked for loads of requests that have no place in the batch yet, as later versions allow."""
+    return bool(getattr(config.scheduler_config, "max_num_inflight_kv_loads", None))
+
+
+def forget_load(scheduler: Any, request: Request) -> None:  # noqa: ANN401 - vLLM has no types here
+    """Undo what later versions reserve and count for a request with a load."""
+    for name, more in (("_unreserve_parked", ()), ("_set_kv_fetch_stage", (None,)), ("_refresh_queued_workload", ())):
+        if hasattr(scheduler, name):
+            getattr(scheduler, name)(request, *more)
+
+
+def hit_source(tier: str) -> object:
+    """Return vLLM's name for one of weft's tiers. It asks from 0.32 on, and has none for object storage."""
+    names = {"peer": "p2p", "object": "external_unspecified"}
+    return importlib.import_module("vllm.v1.metrics.cache_hit_source").CacheHitSource(names.get(tier, tier))
+
+
 def hash_lookahead(pool: Any) -> int:  # noqa: ANN401 - vLLM has no types here
     """Return how many tokens after a block its hash covers: none before 0.33."""
     return int(getattr(pool, "num_hash_lookahead_tokens", 0))

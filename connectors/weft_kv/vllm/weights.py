@@ -49,6 +49,7 @@ class Weights:
         self._is_named = bool(settings.revision)
         self._is_suspect = False
         self._is_cleared = False
+        self._has_paused = False
         self._paid_at = 0.0
         """When ``TIME_SHARE`` will have paid for the checksums so far."""
         begun = time.monotonic()
@@ -76,7 +77,12 @@ class Weights:
     def called(self, method: str) -> None:
         """A method is called in the ranks."""
         if method not in READING_CALLS and method not in ADAPTER_CALLS:
-            self.suspect(cleared=method in UPDATING_CALLS and (self._is_spread or self._whole == UNREAD))
+            self.suspect(cleared=method in UPDATING_CALLS and self._may_change_unseen)
+
+    def paused(self) -> None:
+        """The engine has emptied its caches for a pause or a sleep. Its blocks stay valid if its weights are seen to."""
+        self._has_paused = True
+        self.suspect(cleared=self._may_change_unseen)
 
     def suspect(self, *, cleared: bool = False) -> None:
         """The weights may be others from now on. ``cleared``: earlier blocks are to be forgotten even if they are not."""
@@ -88,16 +94,21 @@ class Weights:
         if not self._is_suspect or self._core.is_sleeping:
             return False
         begun = time.monotonic()
-        if not self._is_cleared and (self._paid_at - begun) * TIME_SHARE > BURST_SECONDS:
+        if not self._is_cleared and not self._has_paused and (self._paid_at - begun) * TIME_SHARE > BURST_SECONDS:
             return False
         before, self._own = self._own, self._checksum(logging.DEBUG if self._own == UNREAD else logging.WARNING)
         if not self._is_spread:
             self._whole = self._own
+        self._is_cleared |= self._has_paused and self.revision.has_new_text
         has_changed = self.revision.update(self._whole, cleared=self._is_cleared or before != self._own)
-        self._is_suspect = self._is_cleared = False
+        self._is_suspect = self._is_cleared = self._has_paused = False
         if not has_changed:
             self._paid_at = max(self._paid_at, begun) + (time.monotonic() - begun) / TIME_SHARE
         return has_changed
+
+    @property
+    def _may_change_unseen(self) -> bool:
+        return bool(self._is_spread or self._whole == UNREAD)
 
     def _checksum(self, level: int = logging.WARNING) -> str:
         try:

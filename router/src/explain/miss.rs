@@ -134,8 +134,7 @@ impl Miss {
             Self::NotLoaded { from, tokens } => format!(
                 "{tokens} tokens should have been loaded from {from}, but were computed: the endpoint's node expected \
                  computing to be faster, or they arrived too late (see its weft_node_decisions_total and \
-                 weft_node_fetch_failures_total); or the node did not answer, or the engine only saves (its log says \
-                 so)"
+                 weft_node_fetch_failures_total); or the node did not answer"
             ),
             Self::HolderFailed { endpoint, tokens } => {
                 format!("{endpoint} had {tokens} tokens, and was tried first, but failed")

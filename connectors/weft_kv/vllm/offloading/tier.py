@@ -18,12 +18,13 @@ import numpy as np
 from vllm.v1.kv_offload.base import Locality, LookupResult, Medium
 from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
 
+from weft_kv import endpoint
 from weft_kv.attachment import endpoint_of
 from weft_kv.settings import Settings
 from weft_kv.vllm import idle, versions
 from weft_kv.vllm.core import Core
 from weft_kv.vllm.hooks import hook, split_arguments
-from weft_kv.vllm.names import tier_rank_of
+from weft_kv.vllm.names import placed, tier_rank_of
 from weft_kv.vllm.offloading.contract import derive
 from weft_kv.vllm.offloading.lookups import Lookups
 from weft_kv.vllm.offloading.requests import Requests
@@ -83,8 +84,10 @@ class WeftTier(SecondaryTierManager):  # type: ignore[misc]  # vLLM has no types
     @hook()
     def _attach(self) -> None:
         self.locality = Locality(self._given.pop("locality", "REMOTE"))
-        core, settings, offloading = Core(), Settings.read(self._given), self._offloading_spec.config
+        core = Core()
         self._config = core.config
+        self._given = placed(self._given, tier_rank_of(core.config), owner=self)
+        settings, offloading = Settings.read(self._given), self._offloading_spec.config
         view = np.asarray(self._primary_kv_view).view(np.uint8)
         contract, data_rank = derive(core, offloading, view.shape[1], settings), tier_rank_of(core.config)
         origins = Origins(core, settings, contract, data_rank, offloads=True)
@@ -174,6 +177,7 @@ class WeftTier(SecondaryTierManager):  # type: ignore[misc]  # vLLM has no types
             attachment.lookups.shutdown()
             logger.info("weft: %s", dict(self.counts))
             attachment.origins.client.close()
+        endpoint.release(self)
 
     def _submit(self, transfer: TransferJob, *, load: bool) -> None:
         # vLLM waits for this job. Should the rest raise, it is a job that fails.
