@@ -6,8 +6,8 @@ TRACE ?=
 # `make up ENGINE=vllm` runs real engines instead of simulated ones. MODEL is their model, also for `make rivals`.
 ENGINE ?=
 MODEL ?=
-# Number of seeds of `make sim`; or a seed to replay, and the number of its steps: make sim SEED=17 STEPS=40
-SEEDS ?= 5000
+# Number of seeds of `make sim`, or of `make twins` for each version; or a seed to replay, and the number of its steps: make sim SEED=17 STEPS=40
+SEEDS ?= $(if $(filter twins,$(MAKECMDGOALS)),500,5000)
 SEED ?=
 STEPS ?=
 # Further arguments of `weft up`, or of deploy/packages/build.py: make up ARGS='--requests 500 --speed 2'
@@ -34,6 +34,9 @@ VERSIONS ?= target/versions
 # Run the tests of `make versions`, `make engines` and `make models`, once weft is built and `versions-tools` is done.
 TEST_VERSIONS = tests/versions/run.sh $(abspath $(ENGINES)/venv/bin/python $(VERSIONS) $(BUILT)/debug) $(VLLM)
 TEST_ENGINES = tests/engines/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
+TEST_TWINS = tests/twins/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
+# Runs twins of the classes of each version, with so many seeds from a first one on.
+twins_of_classes = $(foreach version,$(VLLM),SEEDS=$(1) FIRST_SEED=$(2) $(TEST_TWINS) test_classes $(abspath $(VERSIONS))/$(version) || status=1;)
 TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
 # Folder for ruff, mypy, cargo-deny and, unless it is installed, nextest.
@@ -86,7 +89,7 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 # Runs a stage of the tests, and prints its time and that of the CPU.
 timed = @bash -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; time ( $(2) )'
 
-.PHONY: build check rivals engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
+.PHONY: twins stage-twins build check rivals engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
@@ -123,7 +126,7 @@ test: setup fault-tools $(NEXTEST) ## run the tests of all crates, of the packag
 	$(MAKE) --no-print-directory stage-crates || status=1; \
 	echo "Testing the connectors and the chart, two stages at a time. Each shows its output when it ends ..."; \
 	$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync=target \
-		stage-versions stage-models stage-engines stage-gpu stage-chart stage-interleavings || status=1; \
+		stage-versions stage-models stage-engines stage-twins stage-gpu stage-chart stage-interleavings || status=1; \
 	tests/skips/report.sh $(SKIPS) || status=1; \
 	[ $$status = 0 ] || echo "Tests have failed: look for '***' above."; exit $$status
 
@@ -143,6 +146,9 @@ stage-models: versions-tools
 stage-versions: versions-tools
 	$(call timed,versions,$(TEST_VERSIONS))
 
+stage-twins: versions-tools
+	$(call timed,twins,status=0; $(call twins_of_classes,12,0) exit $$status)
+
 stage-gpu: versions-tools
 	$(call timed,gpu,$(TEST_GPU))
 
@@ -160,6 +166,10 @@ engines: setup wheel ## run tests with real engines on a CPU (installs vLLM, SGL
 models: setup versions-tools ## test identity, verification and families of models with whole engines of vLLM and tiny models (ARGS=test_identity)
 	$(WEFT_FOR_TESTS) --lib
 	$(TEST_MODELS) $(ARGS)
+
+twins: build versions-tools ## compare engines with weft and without under the same random calls and faults: vLLM's classes (SEEDS=…, or replay SEED=…), and whole engines
+	@status=0; $(if $(SEED),$(call twins_of_classes,1,$(SEED)),$(call twins_of_classes,$(SEEDS),0) \
+		for test in test_whole test_sglang_twins test_served; do $(TEST_TWINS) $$test || status=1; done;) exit $$status
 
 measurements: setup versions-tools ## measure honest and faulty deviations of KV, the checksum of weights, and bytes a token (downloads a small model)
 	$(WEFT_FOR_TESTS) --lib

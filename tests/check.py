@@ -14,7 +14,11 @@ from pathlib import Path
 OF_ALL_CRATES = {"Cargo.toml", "Cargo.lock", "clippy.toml", "clippy.pure.toml", "rust-toolchain.toml"}
 START_PROGRAMS = {"weft-cluster-tests", "weft-chaos"}
 """Crates whose tests need `make build`."""
-TARGETS = {"versions": ("connectors/", "tests/versions/", "tests/twins/"), "chart": ("charts/", "tests/chart/")}
+TARGETS = {
+    "versions": ("connectors/", "tests/versions/"),
+    "build stage-twins": ("connectors/", "tests/twins/"),
+    "chart": ("charts/", "tests/chart/"),
+}
 """Targets of make, and the folders that they test."""
 
 

@@ -1,0 +1,179 @@
+"""A twin that is made of vLLM's classes, as in tests/versions.
+
+A page is filled with a checksum of all that its KV would depend on: weights, adapter, image, tokens, layer and rank. Each step
+checks every page that a model would read.
+"""
+
+import copy
+import time
+import zlib
+from collections import Counter, OrderedDict
+from pathlib import Path
+from types import SimpleNamespace
+
+from engine import BLOCK, Engine, InThisProcess, Worker
+
+# isort: split
+
+import numpy as np
+import torch
+from ranks import declare
+from shapes import Layer, attention
+from vllm.lora.request import LoRARequest
+from vllm.multimodal.inputs import MultiModalFeatureSpec, MultiModalKwargsItem, PlaceholderRange
+from vllm.sampling_params import SamplingParams
+from vllm.v1.core.encoder_cache_manager import EncoderCacheManager
+from vllm.v1.request import Request
+from vllm.v1.worker.utils import allocate_kv_cache
+
+import scenario
+from meter import Meter
+
+FULL, WINDOW = attention(2, 4, "float32"), attention(2, 4, "float32", window=96)
+STATE = Layer("state", {"shapes": ((8, 16), (8, 16)), "dtypes": ("float32", "float32")})
+LAYERS = {"full": [FULL, FULL], "window": [WINDOW, FULL], "recurrent": [STATE, FULL]}
+IMAGE_TOKENS = 40
+
+
+class Adapter:
+    def __init__(self, path: str) -> None:
+        self.content = path
+
+
+class Rank(Worker):
+    def __init__(self, config, layers: list[Layer], rank: int) -> None:
+        config = copy.copy(config)
+        config.parallel_config = copy.copy(config.parallel_config)
+        config.parallel_config.rank = self.rank = rank
+        super().__init__(config, 0)
+        self.layers = {f"model.layers.{at}.attn": layer for at, layer in enumerate(layers)}
+        self.costs: Counter[str] = Counter()
+        self.sampled: dict[str, int] = {}
+        """The last token of each request, which a scheduler that is a step ahead does not know yet."""
+        self.adapters: OrderedDict[int, Adapter] = OrderedDict()
+        manager = SimpleNamespace(list_adapters=lambda: self.adapters)
+        self.model_runner = SimpleNamespace(lora_manager=SimpleNamespace(_adapter_manager=manager))
+
+    def get_kv_cache_spec(self):
+        return {name: declare(layer, BLOCK, 0) for name, layer in self.layers.items()}
+
+    get_kv_cache_layer_configs = get_kv_cache_spec
+
+    def allocate(self, declared) -> dict:
+        caches = allocate_kv_cache(declared, torch.device("cpu"), self.config.cache_config.get_resolved_kv_cache_layout())
+        self.pages = {name: cache.view(torch.int32).view(len(cache), -1).numpy() for name, cache in caches.items()}
+        return caches
+
+    def sleep(self, **arguments) -> None:
+        super().sleep(**arguments)
+        for pages in self.pages.values():
+            pages.fill(0)
+
+    def add_lora(self, lora: LoRARequest) -> None:
+        """As vLLM's `LRUCacheWorkerLoRAManager`."""
+        if lora.lora_int_id not in self.adapters:
+            self.costs["adapter_reads"] += self.rank == 0
+            self.adapters[lora.lora_int_id] = Adapter(lora.lora_path)
+        self.adapters.move_to_end(lora.lora_int_id)
+        if len(self.adapters) > self.config.lora_config.max_cpu_loras:
+            self.adapters.popitem(last=False)
+
+    def execute_model(self, step):
+        for name in (*step.preempted_req_ids, *step.finished_req_ids):
+            self.sums.pop(name, None)
+        return super().execute_model(step)
+
+    def compute(self, name: str, first: int, count: int) -> list[int]:
+        request, end = self.core.scheduler.requests[name], first + count
+        if request.lora_request:
+            self.add_lora(request.lora_request)
+        sums = self.checksums(request, end)
+        for names, table in zip(self.groups, self.core.scheduler.kv_cache_manager.get_block_ids(name), strict=True):
+            for key in names:
+                layer, pages, salt = self.layers[key], self.pages[key], zlib.crc32(f"{key} {self.rank}".encode()) >> 1
+                reach = 1 if layer.kind == "state" else layer.window - 1 if layer.window else first
+                read = range(max(0, first - reach) // BLOCK, -(-first // BLOCK))
+                expected = np.array([sums[min(first, (at + 1) * BLOCK)] ^ salt for at in read])
+                self.costs["wrong_pages"] += int((pages[table[read.start : read.stop]] != expected[:, None]).any(1).sum())
+                for at in range((end - 1 if layer.kind == "state" else first) // BLOCK, -(-end // BLOCK)):
+                    pages[table[at]] = sums[min(end, (at + 1) * BLOCK)] ^ salt
+        self.sampled[name] = sums[end] % 500
+        return [self.sampled[name]] if end >= request.num_tokens else []
+
+    def checksums(self, request: Request, end: int) -> list[int]:
+        """Return the checksum of each prefix of a request, by its length."""
+        origin = (
+            self.weights,
+            request.lora_request and request.lora_request.lora_path,
+            [one.mm_hash for one in request.mm_features],
+        )
+        sums = self.sums.setdefault(request.request_id, [zlib.crc32(repr(origin).encode()) >> 1])
+        tokens = request.all_token_ids[len(sums) - 1 : end]
+        for token in [*tokens, self.sampled[request.request_id]] if end > request.num_tokens else tokens:
+            sums.append(zlib.crc32(token.to_bytes(4, "little"), sums[-1]) >> 1)
+        return sums
+
+
+def executor(kind: str) -> type:
+    class Ranks(InThisProcess):
+        def _init_executor(self) -> None:
+            config = self.vllm_config
+            if kind == "recurrent" and hasattr(config.cache_config, "mamba_cache_mode"):
+                config.cache_config.mamba_cache_mode = "align"
+            self.workers = [Rank(config, LAYERS[kind], rank) for rank in range(config.parallel_config.world_size)]
+
+    return Ranks
+
+
+def image(number: int) -> MultiModalFeatureSpec:
+    pixels = MultiModalKwargsItem.dummy(number)
+    for element in pixels.values():
+        element.data.fill_(number)
+    name = f"image-{number}"
+    return MultiModalFeatureSpec(pixels, "image", name, PlaceholderRange(0, IMAGE_TOKENS), mm_hash=name)
+
+
+class ClassesTwin:
+    """An engine for `player.Player`."""
+
+    def __init__(self, model: Path, transfer: dict | None, kind: str, settings: dict) -> None:
+        self.engine = Engine(model, transfer, executor=executor(kind), **settings)
+        self.api = self.engine.core
+        self._meter = Meter(self.api.scheduler)
+        self._children: dict[str, list[str]] = {}
+        for rank in self.engine.workers:
+            rank.costs = self._meter.costs
+        # As for a model with an encoder.
+        self.api.scheduler.max_num_encoder_input_tokens = 4096
+        self.api.scheduler.encoder_cache_manager = EncoderCacheManager(4096)
+
+    def add(self, request: scenario.Request) -> None:
+        """vLLM's frontend makes a request of each of `n` responses."""
+        params = SamplingParams(max_tokens=request.max_tokens, ignore_eos=True, temperature=0.0)
+        lora = LoRARequest(f"a{request.adapter}", request.adapter, f"adapter-{request.adapter}") if request.adapter else None
+        self._children[request.name] = [f"{request.name} {index}" for index in range(request.n)]
+        for name in self._children[request.name]:
+            images = [image(request.image)] if request.image else []
+            prompt = [3] * IMAGE_TOKENS * len(images) + list(request.prompt)
+            hasher = self.api.request_block_hasher
+            self.api.add_request(Request(name, prompt, params, None, mm_features=images, lora_request=lora, block_hasher=hasher))
+
+    def step(self):
+        outputs, has_computed = self.api.step_fn()
+        if not has_computed:
+            # As vLLM's server does.
+            time.sleep(0.001)
+        for output in outputs[0].outputs if outputs else ():
+            name, index = output.request_id.split()
+            for token in output.new_token_ids:
+                yield (name, int(index)), token, False
+
+    def abort(self, names: list[str]) -> None:
+        self.api.abort_requests([child for name in names for child in self._children[name]])
+
+    def load_weights(self, weights: int) -> None:
+        for rank in self.engine.workers:
+            rank.weights = weights
+
+    def take_costs(self) -> Counter[str]:
+        return self._meter.take()

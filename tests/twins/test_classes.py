@@ -1,0 +1,95 @@
+"""Twins of vLLM's classes, with many seeds. SEEDS: how many, from FIRST_SEED on."""
+
+import contextlib
+import logging
+import os
+import random
+import tempfile
+import unittest
+from collections import Counter
+from pathlib import Path
+
+from engine import make_model
+
+# isort: split
+
+from node import Node, await_that
+
+from classes import ClassesTwin
+from faults import Faults
+from player import Player
+from scenario import Scenario
+from verdict import differences
+
+FIRST_SEED, SEEDS = int(os.environ.get("FIRST_SEED", "0")), int(os.environ.get("SEEDS", "16"))
+
+
+def draw(seed: int) -> tuple[Scenario, str, dict, dict]:
+    """Return a scenario, a kind of model, and settings of vLLM and of weft."""
+    chance = random.Random(f"engine {seed}")
+    kind, adapters = chance.choice(("full", "full", "window", "recurrent")), chance.choice((0, 0, 8))
+    vllm = {
+        "num_gpu_blocks_override": chance.choice((140, 250, 2000)),
+        "max_num_seqs": chance.choice((4, 32)),
+        "max_num_batched_tokens": chance.choice((512, 16384)),
+        "async_scheduling": chance.random() < 0.5,
+        "tensor_parallel_size": chance.choice((1, 1, 2)),
+        "enable_prefix_caching": kind == "recurrent" or chance.random() < 0.9,
+    }
+    vllm |= {"enable_lora": True, "max_loras": 3} if adapters else {}
+    weft = {"deadline": 0.2, "load_deadline": 0.2, "tails": chance.random() < 0.5, "verify_share": chance.choice((0, 0.005))}
+    return Scenario(seed, adapters=adapters, images=chance.choice((0, 0, 2))), kind, vllm, weft
+
+
+def count_node_tokens(twin: ClassesTwin, node: Node, faults: Faults) -> None:
+    """Add to the costs of each round what the node has loaded for it."""
+    take, before = twin.take_costs, 0
+
+    def take_costs() -> Counter[str]:
+        nonlocal before
+        costs = take()
+        if faults.is_calm:
+            costs["node_tokens"] = node.metric('weft_node_loaded_tokens_total{model="tiny",source="host"}') - before
+            before += costs["node_tokens"]
+        return costs
+
+    twin.take_costs = take_costs
+
+
+class Twins(unittest.TestCase):
+    def test_an_engine_with_weft_does_what_it_does_without(self):
+        self.model = make_model(Path(self.enterContext(tempfile.TemporaryDirectory())))
+        # Injected faults are logged as errors. The node tells whether there were others.
+        logging.getLogger("vllm.weft").disabled = SEEDS > 1
+        self.alone, self.with_weft = Counter(), Counter()
+        for seed in range(FIRST_SEED, FIRST_SEED + SEEDS):
+            with self.subTest(seed=seed), contextlib.ExitStack() as stack:
+                self.compare(seed, stack)
+            if seed % 50 == 49:
+                print(f"{seed + 1 - FIRST_SEED} of {SEEDS} seeds", flush=True)
+        print("With weft, and without:", {cost: (count, self.alone[cost]) for cost, count in self.with_weft.items()})
+        if SEEDS > 1:
+            self.assertLess(self.with_weft["computed_tokens"], 0.9 * self.alone["computed_tokens"], "weft has hardly loaded")
+
+    def compare(self, seed: int, stack: contextlib.ExitStack) -> None:
+        scenario, kind, vllm, weft = draw(seed)
+        node = Node(Path(stack.enter_context(tempfile.TemporaryDirectory())) / "node", "8MiB")
+        stack.callback(node.stop)
+        faults = stack.enter_context(Faults(node))
+        twins = [ClassesTwin(self.model, transfer, kind, vllm) for transfer in (None, node.engine("twin", **weft))]
+        for twin in twins:
+            stack.callback(twin.engine.stop)
+        count_node_tokens(twins[1], node, faults)
+        alone = Player(twins[0]).play(scenario)
+        with_weft = Player(twins[1], faults).play(scenario)
+        self.alone += sum(alone.costs, Counter())
+        self.with_weft += sum(with_weft.costs, Counter())
+        if found := list(differences(scenario, alone, with_weft)):
+            self.fail("\n".join([f"{kind} {vllm} {weft}", *found[:8]]))
+
+        if faults.has_raised:
+            # A rank's fault reaches the scheduler with the next step.
+            Player(twins[1]).play(Scenario(-1 - seed, rounds=1))
+            await_that("operators learn of the fault", lambda: node.metric("weft_node_off_engines"))
+        else:
+            self.assertEqual(node.metric("weft_node_off_engines"), 0, node.log.read_text()[-1000:])
