@@ -2,6 +2,7 @@
 
 import random
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
 from typing import NamedTuple
 
 PROMPT_TOKENS_MAX = 900
@@ -48,6 +49,10 @@ class Scenario:
         self._history: list[list[Request]] = []
         self._faults = node_faults if seed % 2 else ()
         self.rounds = [self._round() for _ in range(rounds)]
+        for before, each in pairwise(self.rounds):
+            # An interruption finds the engines at different points, and so leaves different prompts on their devices.
+            if each.is_calm and not before.is_calm:
+                each.actions.insert(0, Action("reset"))
         if chance.random() < hook_faults:
             actions = chance.choice(self.rounds[rounds // 2 :]).actions
             actions.insert(chance.randrange(len(actions)), Action("fault", ("break_hook", chance.random())))

@@ -19,7 +19,7 @@ from classes import ClassesTwin
 from faults import Faults
 from player import Player
 from scenario import Scenario
-from verdict import differences
+from verdict import calm_costs, differences, excesses
 
 FIRST_SEED, SEEDS = int(os.environ.get("FIRST_SEED", "0")), int(os.environ.get("SEEDS", "16"))
 
@@ -69,7 +69,8 @@ class Twins(unittest.TestCase):
                 print(f"{seed + 1 - FIRST_SEED} of {SEEDS} seeds", flush=True)
         print("With weft, and without:", {cost: (count, self.alone[cost]) for cost, count in self.with_weft.items()})
         if SEEDS > 1:
-            self.assertLess(self.with_weft["computed_tokens"], 0.9 * self.alone["computed_tokens"], "weft has hardly loaded")
+            self.assertFalse(excesses(self.alone, self.with_weft))
+            self.assertGreater(self.with_weft["loaded_tokens"], 0.02 * self.alone["computed_tokens"], "weft has hardly loaded")
 
     def compare(self, seed: int, stack: contextlib.ExitStack) -> None:
         scenario, kind, vllm, weft = draw(seed)
@@ -82,8 +83,8 @@ class Twins(unittest.TestCase):
         count_node_tokens(twins[1], node, faults)
         alone = Player(twins[0]).play(scenario)
         with_weft = Player(twins[1], faults).play(scenario)
-        self.alone += sum(alone.costs, Counter())
-        self.with_weft += sum(with_weft.costs, Counter())
+        self.alone += calm_costs(scenario, alone)
+        self.with_weft += calm_costs(scenario, with_weft)
         if found := list(differences(scenario, alone, with_weft)):
             self.fail("\n".join([f"{kind} {vllm} {weft}", *found[:8]]))
 

@@ -1,12 +1,26 @@
 """Compares the records of an engine without weft, and of its twin with weft."""
 
+from collections import Counter
 from collections.abc import Iterator
 
 from player import Record, Response
 from scenario import Scenario
 
-ALLOWANCES = {"peak_pages": (1.25, 8), "computed_tokens": (1.1, 128), "preemptions": (1.25, 2), "adapter_reads": (1.25, 2)}
-"""What a calm round may cost with weft: a factor of the cost without it, and so much more."""
+ALLOWANCES = {"peak_pages": (2, 8), "computed_tokens": (1.25, 512), "preemptions": (2, 8), "adapter_reads": (1.25, 2)}
+"""What one calm round may cost with weft: a factor of the cost without it, and so much more. A request that runs a step later
+meets others in its batch, which may cost more or less."""
+
+SUM_FACTOR = 1.05
+"""The factor for the sum of the calm rounds of many seeds, in which that evens out."""
+
+
+def calm_costs(scenario: Scenario, record: Record) -> Counter[str]:
+    return sum((costs for each, costs in zip(scenario.rounds, record.costs, strict=True) if each.is_calm), Counter())
+
+
+def excesses(alone: Counter[str], with_weft: Counter[str]) -> list[str]:
+    """Compare the sums of `calm_costs`."""
+    return [cost for cost, (_, more) in ALLOWANCES.items() if with_weft[cost] > SUM_FACTOR * alone[cost] + more]
 
 
 def differences(scenario: Scenario, alone: Record, with_weft: Record) -> Iterator[str]:

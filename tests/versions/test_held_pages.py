@@ -51,6 +51,11 @@ class HeldPages(Fixture):
         self.assertLessEqual(generate(engine, chats, 15), LOADED // BLOCK + 8 * (9 + 2 * 5))
         self.assertEqual(list(engine.cached.values())[8:], [LOADED + 128] * 8)
 
+    def test_a_burst_with_windows_loads_them_once(self):
+        engine = self.stored(window=64, num_gpu_blocks_override=1000)
+        generate(engine, [PROMPT[:LOADED] + [at] * 100 for at in range(8)])
+        self.assertEqual(engine.worker.connector.kv_connector.counts["loaded"], (LOADED + 2 * 64) // BLOCK)
+
     def test_a_hit_on_the_device_does_not_wait_for_the_node(self):
         engine = self.engine("one", **PATIENT)
         self.cached(engine, PROMPT)

@@ -46,11 +46,8 @@ class Loads:
     def brings(self, prefix: Prefix, blocks: range) -> bool:
         """Whether the load of another request is about to put one of these blocks into the device's prefix cache."""
         hashes = prefix.hashed(blocks.stop)
-        return bool(self._cache.enable_caching) and any(
-            order.first_block in blocks and hashes[order.first_block] == order.transfers[0].hashes[0] and is_loading(request)
-            for request, order in self._held.loads.items()
-            if order.transfers and order.transfers[0].section == 0
-        )
+        coming = (order.shared_block for request, order in self._held.loads.items() if is_loading(request))
+        return bool(self._cache.enable_caching) and any(at in blocks and hashes[at] == block for at, block in coming)
 
     def order(self, prefix: Prefix, found: PromptLookup, tokens: range, failed: Callable[[], None]) -> Counter[str]:
         """Load these tokens into the pages that the engine has just allocated. Returns how many come from each tier."""
@@ -77,7 +74,13 @@ class Loads:
             self.loaded_tokens += by_tier(valid_tokens)
             return valid_tokens
 
-        self._held.load(request, LoadOrder(transfers, prefix.owner, first_block), ended)
+        # Other requests can share any page with full attention, but windows and states only where the load ends. vLLM keeps
+        # those in its prefix cache if they are at such a boundary.
+        groups = zip(had_pages, self._plan.groups, strict=True)
+        shared = min([end_block - 1, *(had * group.page_tokens // size for had, group in groups if group.reach is None)])
+        if not self._plan.is_divisible:
+            request.shared_prefix_boundary = max(request.shared_prefix_boundary, tokens.stop)
+        self._held.load(request, LoadOrder(transfers, prefix.owner, (shared, paged.hashes[shared])), ended)
         return by_tier(tokens.stop)
 
     def _share_pages(self, request: Request, tokens: range) -> list[int]:

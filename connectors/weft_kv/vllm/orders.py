@@ -38,8 +38,8 @@ class LoadOrder:
     transfers: list[Transfer]
     owner: bytes = b""
     """Tag of the tenant whose quota covers the blocks that have to be fetched (``BlockHasher.owner``)."""
-    first_block: int = 0
-    """Where in its prompt the first transfer begins."""
+    shared_block: tuple[int, bytes] = (0, b"")
+    """Position and hash of the first block by which another prompt gains from this load."""
     number: int = 0
 
 
