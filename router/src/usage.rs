@@ -12,7 +12,9 @@ mod estimate;
 mod filter;
 pub(crate) mod request;
 
-use memchr::memchr_iter;
+use std::ops::Range;
+
+use memchr::{memchr_iter, memchr3, memrchr3};
 
 use self::counts::Counts;
 pub(crate) use self::counts::Usage;
@@ -26,15 +28,15 @@ pub(crate) struct Meter {
     counts: Counts,
     /// `None`: the response is no stream of events.
     estimate: Option<OutputEstimate>,
-    /// The last bytes, if they are in the middle of a line: a count may begin in them.
+    /// What follows the last comma or brace: a count may begin in it.
     unfinished: Vec<u8>,
     /// Name of the tool that the response calls, or of the last one.
     tool: Option<Box<[u8]>>,
 }
 
 impl Meter {
-    /// Longer than any name of a count, with its number.
-    const COUNT_BYTES: usize = 64;
+    /// Far longer than any name of a count, with its number and the spaces between them.
+    const COUNT_BYTES: usize = 2048;
 
     /// `is_stream`: the response is a stream of events.
     pub(crate) fn new(is_stream: bool) -> Self {
@@ -45,38 +47,47 @@ impl Meter {
         if let Some(name) = called_tool(piece) {
             self.tool = Some(name.into());
         }
-        self.read_unfinished(piece);
+        let whole = self.whole_members(piece);
         if let Some(estimate) = &mut self.estimate {
             estimate.resume(piece);
         }
         for colon in memchr_iter(b':', piece) {
             let before = &piece[..colon];
             let value = piece[colon + 1..].trim_ascii_start();
-            self.counts.read(before, value);
+            if whole.contains(&colon) {
+                self.counts.read(before, value);
+            }
             if let Some(estimate) = &mut self.estimate {
                 estimate.read(before, value);
             }
         }
     }
 
-    /// Reads a count that begins before this piece and ends in it.
-    fn read_unfinished(&mut self, piece: &[u8]) {
-        let last = |bytes: &[u8]| bytes.len().saturating_sub(Self::COUNT_BYTES);
-        let seam = &mut self.unfinished;
-        if !seam.is_empty() {
-            seam.extend_from_slice(&piece[..piece.len().min(Self::COUNT_BYTES)]);
-            for colon in memchr_iter(b':', seam) {
-                self.counts.read(&seam[..colon], seam[colon + 1..].trim_ascii_start());
+    /// Reads the member that ends in this piece, and keeps the one that begins in it. Returns the bytes between them.
+    ///
+    /// So each member is read once, whole and in order, however the response is split.
+    fn whole_members(&mut self, piece: &[u8]) -> Range<usize> {
+        let Some(end) = memrchr3(b',', b'{', b'}', piece) else {
+            self.keep(piece);
+            return 0..0;
+        };
+        let mut start = 0;
+        if !self.unfinished.is_empty() {
+            start = memchr3(b',', b'{', b'}', piece).unwrap_or(end);
+            self.keep(&piece[..start]);
+            for colon in memchr_iter(b':', &self.unfinished) {
+                self.counts.read(&self.unfinished[..colon], self.unfinished[colon + 1..].trim_ascii_start());
             }
+            self.unfinished.clear();
         }
-        if piece.ends_with(b"\n") {
-            seam.clear();
-        } else if seam.is_empty() || piece.len() > Self::COUNT_BYTES {
-            seam.clear();
-            seam.extend_from_slice(&piece[last(piece)..]);
-        } else {
-            seam.drain(..last(seam));
-        }
+        self.keep(&piece[end + 1..]);
+        start..end
+    }
+
+    fn keep(&mut self, bytes: &[u8]) {
+        let bytes = if self.unfinished.is_empty() { bytes.trim_ascii_start() } else { bytes };
+        let room = Self::COUNT_BYTES - self.unfinished.len();
+        self.unfinished.extend_from_slice(&bytes[..bytes.len().min(room)]);
     }
 
     /// Tokens of the prompt, by the engine's own count.
@@ -145,6 +156,14 @@ mod tests {
         assert_eq!(counted(r#"{"usage":{"input_tokens":9,"cache_read_input_tokens":null}}"#), Some((9, None, None)));
         assert_eq!(counted(r#"{"text": "\"prompt_tokens\": 1, \"cached_tokens\": 2"}"#), None);
         assert_eq!(counted(r#"{"prompt_tokens": 99999999999}"#), None);
+    }
+
+    #[test]
+    fn a_member_that_is_split_is_read_when_it_is_whole() {
+        let with_null = r#"{"prompt_tokens":300,"usage":null,"cached_tokens":256}"#;
+        assert_eq!(counted(with_null), Some((300, Some(256), None)));
+        assert_eq!(counted(&format!(r#"{{"prompt_tokens":{:100}}}"#, 300)), Some((300, None, None)));
+        assert_eq!(counted(r#"{"prompt_tokens":30"#), None, "more digits may have followed");
     }
 
     /// vLLM puts `prompt_logprobs` and `prompt_token_ids` after `usage`; in `/inference/v1/generate`, all `choices`.
