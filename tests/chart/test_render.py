@@ -280,9 +280,10 @@ def test_the_connection_has_the_settings_that_connectors_read(default):
     connection = for_vllm(default)
     connector = (ROOT / "connectors/weft_kv/vllm/__init__.py").read_text()
     settings = (ROOT / "connectors/weft_kv/settings.py").read_text()
-    for key, value in connection.items():
-        if key != "kv_connector_extra_config":
-            assert f'"{key}": "{value}"' in connector, key
+    for key in ("kv_connector", "kv_role"):
+        assert f'"{key}": "{connection[key]}"' in connector, key
+    # Engines' images may have the wheel of an earlier release, which needs both.
+    assert (connection["kv_connector_module_path"], connection["kv_load_failure_policy"]) == ("weft_kv.vllm", "recompute")
     for key in connection["kv_connector_extra_config"]:
         assert f"    {key}: " in settings, key
     # Callers have API keys, so they are tenants with a salt each.

@@ -16,7 +16,6 @@ from processes import HERE, await_that
 from sglang_fixture import HIT, SglangFixture, prompt
 from sglang_process import PAGE
 
-"""The last release whose engines had no identity."""
 NAMED = {"revision": "named"}
 """Gives engines one contract, whatever their files are."""
 

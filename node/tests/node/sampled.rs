@@ -60,7 +60,7 @@ impl Cluster {
         let fleet = Fleet::new();
         let member = fleet.real_group_with(|config| config.blocks_max = BLOCKS_MAX).await;
         let operator = client(&fleet, &member, "admin", "operator");
-        let anti_entropy = std::time::Duration::from_secs(1);
+        let anti_entropy = Duration::from_secs(1);
         let config = |number| Config { metadata: vec![member.addr()].into(), anti_entropy, ..fleet.config(number) };
         let telemetry = Telemetry::for_tests();
         let writer = Node::bind(config(0), &telemetry).await.unwrap();

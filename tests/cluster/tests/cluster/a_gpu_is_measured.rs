@@ -28,7 +28,8 @@ fn the_bench_needs_a_gpu_and_reports_a_stand_in() {
     let bars = outcome["bars"].as_array().unwrap();
     let ids: Vec<_> = bars.iter().map(|bar| bar["id"].as_str().unwrap()).collect();
     assert_eq!(ids, ["pin", "pin_gpu_memory", "load_64KiB", "store_64KiB"]);
-    assert!(bars[1..].iter().all(|bar| bar["ratio"].as_f64() > Some(0.0)), "{bars:?}");
+    assert!(bars[..2].iter().all(|bar| bar["value"].as_f64() > Some(0.0)), "{bars:?}");
+    assert!(bars[2..].iter().all(|bar| bar["ratio"].as_f64() > Some(0.0)), "{bars:?}");
     // Each block was compared on the device, with as many bytes around it, and in the arena.
     assert_eq!(params["compared_bytes"], 192 << 20);
 }
