@@ -10,9 +10,9 @@ LOADED = len(PROMPT) // 64 * 64
 
 
 class Several(Fixture):
-    def among_several(self, name: str):
-        weft = self.node.engine(name)
-        several = {"kv_connector": "MultiConnector", "kv_role": "kv_both", "kv_connector_extra_config": {"connectors": [weft]}}
+    def among_several(self, name: str, **settings):
+        settings["connectors"] = [self.node.engine(name)]
+        several = {"kv_connector": "MultiConnector", "kv_role": "kv_both", "kv_connector_extra_config": settings}
         engine = self.start(several)
         halves = engine.core.scheduler.connector, engine.worker.connector.kv_connector
         await_that("both halves are attached", lambda: all(half.sub_connectors[0].attached for half in halves))
@@ -23,6 +23,13 @@ class Several(Fixture):
         for side, loaded in (("do_remote_decode", LOADED), ("do_remote_prefill", 0)):
             engine = self.among_several(side.replace("_", "-"))
             self.assertEqual(self.cached(engine, PROMPT, extra_args={"kv_transfer_params": {side: True}}), loaded)
+
+    def test_no_rank_keeps_a_record_of_a_load_that_has_ended(self):
+        self.cached(self.among_several("first"), PROMPT)
+        engine = self.among_several("second", load_policy="range_aware")
+        self.assertEqual(self.cached(engine, PROMPT), LOADED)
+        tables = vars(engine.worker.connector.kv_connector).items()
+        self.assertFalse([name for name, table in tables if isinstance(table, dict) and table])
 
 
 if __name__ == "__main__":

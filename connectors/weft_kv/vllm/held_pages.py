@@ -71,6 +71,7 @@ class HeldPages:
             if request.is_finished() or not request.num_computed_tokens:
                 del self.loads[request]
 
+        self._queue.begin_load(request)
         order.number = self._add(_OpenOrder(end))
         self._next.loads.append(order)
         self.loads[request] = order

@@ -58,6 +58,10 @@ class RequestQueue:
             self._scheduler.max_num_active_reqs = self._batch_size
             self._batch_size = None
 
+    def begin_load(self, request: Request) -> None:
+        """Say that ``end_load`` will end the load of a request, and not its ranks."""
+        versions.withhold_load(self._scheduler, request)
+
     def end_load(self, request: Request) -> None:
         """Say that nothing writes the pages of a request any more: it runs next, or is freed if it was aborted."""
         is_known = self._scheduler.requests.get(request.request_id) is request

@@ -84,6 +84,11 @@ def loads_ahead(config: Any) -> bool:  # noqa: ANN401 - vLLM has no types here
     return bool(getattr(config.scheduler_config, "max_num_inflight_kv_loads", None))
 
 
+def withhold_load(scheduler: Any, request: Request) -> None:  # noqa: ANN401 - vLLM has no types here
+    """Keep ``MultiConnector`` from telling its ranks of a load. With ``load_policy``, they would await its end for ever."""
+    getattr(scheduler.connector, "_async_load_connectors_to_send", {}).pop(request.request_id, None)
+
+
 def forget_load(scheduler: Any, request: Request) -> None:  # noqa: ANN401 - vLLM has no types here
     """Undo what later versions reserve and count for a request with a load."""
     for name, more in (("_unreserve_parked", ()), ("_set_kv_fetch_stage", (None,)), ("_refresh_queued_workload", ())):
