@@ -165,7 +165,7 @@ class RoutedEngines:
         await_that("it is evicted", lambda: self.ask(node, text(), max_tokens=1) and not self.held(prompt, f"node-{node}/host"))
 
     def assert_predicted(self, answer: Answer) -> None:
-        self.assertAlmostEqual(answer.explained["predicted"]["hit_tokens"], answer.cached, delta=self.block)
+        self.assertAlmostEqual(answer.explained["predicted"]["hit_tokens"], answer.cached, delta=self.block, msg=answer.explained)
 
     def assert_loads(self, node: int, prompt: str, first: Answer) -> Answer:
         self.forget(node)
