@@ -40,8 +40,7 @@ pub struct Config {
     /// moves some 1.5 GB/s. Default: a quarter of the host's processors, 1 to 8.
     #[serde(default = "default_bulk_threads")]
     pub bulk_threads: NonZero<usize>,
-    /// Whether the kernel encrypts and decrypts blocks over TCP, if it has the module `tls`, so that network cards can do
-    /// it. Default true.
+    /// Whether the kernel encrypts and decrypts blocks over TCP, if it has the module `tls`. Default true.
     #[serde(default = "default_bulk_kernel_tls")]
     pub bulk_kernel_tls: bool,
     /// Network cards over which blocks are fetched side by side, at the port of `bulk`: interfaces (`eth1`), networks

@@ -29,7 +29,7 @@ metrics! {
         connections: IntGaugeVec("weft_transport_connections"; "profile", "direction"),
         /// Bytes on the wire, without headers of UDP or TCP, by profile and direction.
         bytes: IntCounterVec("weft_transport_bytes_total"; "profile", "direction"),
-        /// Connections over TCP whose blocks the kernel encrypts or decrypts, or has the network card do that.
+        /// Connections over TCP whose blocks the kernel encrypts or decrypts.
         kernel_tls: IntCounter("weft_transport_kernel_tls_connections_total"),
         compressed: Compressed,
         /// Packets that were sent and lost, by profile.

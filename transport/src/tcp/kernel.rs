@@ -1,4 +1,4 @@
-//! Hands the keys of one direction to the kernel, which then encrypts or decrypts, or has the network card do that
+//! Hands the keys of one direction to the kernel, which then encrypts or decrypts
 //! (`Documentation/networking/tls.rst` of Linux 6.1). Blocks are then sent from their arena without a copy in this process.
 
 use nix::libc::{TLS_1_3_VERSION, TLS_CIPHER_AES_GCM_128, tls_crypto_info, tls12_crypto_info_aes_gcm_128};
