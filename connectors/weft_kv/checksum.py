@@ -14,8 +14,6 @@ from typing import Final
 
 import torch
 
-from weft_kv._native import checksum_of
-
 ROW_WORDS: Final = 1 << 14
 """Words that make one sum."""
 
@@ -53,6 +51,8 @@ def _runs(tensor: torch.Tensor) -> Iterator[torch.Tensor]:
 
 
 def _on_host(run: torch.Tensor) -> bytes:
+    from weft_kv._native import checksum_of  # noqa: PLC0415 - engines have to start without it
+
     return checksum_of(run.numpy()).encode()
 
 

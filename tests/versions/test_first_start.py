@@ -2,6 +2,8 @@
 
 import os
 import socket
+import subprocess
+import sys
 import unittest
 from unittest import mock
 
@@ -28,6 +30,10 @@ class FirstStart(Fixture):
             self.await_attached(engine)
         self.assertEqual([self.cached(engine, PROMPT) for engine in engines], [0, LOADED])
         self.assertIn("endpoint=gpu-2", self.node.log.read_text())
+
+    def test_the_plugin_that_names_the_connector_needs_no_library(self):
+        code = "import sys; sys.modules['weft_kv._native'] = None; import weft_kv.plugin"
+        self.assertEqual(subprocess.run([sys.executable, "-c", code], check=False).returncode, 0)
 
     def test_names_and_urls_follow_the_command_line_unless_they_are_set(self):
         file = self.folder / "serve.yaml"
