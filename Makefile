@@ -35,8 +35,9 @@ VERSIONS ?= target/versions
 TEST_VERSIONS = tests/versions/run.sh $(abspath $(ENGINES)/venv/bin/python $(VERSIONS) $(BUILT)/debug) $(VLLM)
 TEST_ENGINES = tests/engines/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 TEST_TWINS = tests/twins/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
-# Runs twins of the classes of each version, with so many seeds from a first one on.
-twins_of_classes = $(foreach version,$(VLLM),SEEDS=$(1) FIRST_SEED=$(2) $(TEST_TWINS) test_classes $(abspath $(VERSIONS))/$(version) || status=1;)
+# Runs twins of the classes of each version. Arguments: how many seeds, the first one, and how much later the next version's begin.
+twins_of_classes = first=$(2); for version in $(VLLM); do \
+	SEEDS=$(1) FIRST_SEED=$$first $(TEST_TWINS) test_classes $(abspath $(VERSIONS))/$$version || status=1; first=$$((first + $(3))); done;
 TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
 # Folder for ruff, mypy, cargo-deny and, unless it is installed, nextest.
@@ -148,7 +149,7 @@ stage-versions: versions-tools
 	$(call timed,versions,$(TEST_VERSIONS))
 
 stage-twins: versions-tools
-	$(call timed,twins,status=0; $(call twins_of_classes,12,0) exit $$status)
+	$(call timed,twins,status=0; $(call twins_of_classes,12,0,0) exit $$status)
 
 stage-gpu: versions-tools
 	$(call timed,gpu,$(TEST_GPU))
@@ -169,7 +170,7 @@ models: setup versions-tools ## test identity, verification and families of mode
 	$(TEST_MODELS) $(ARGS)
 
 twins: build versions-tools ## compare engines with weft and without under the same random calls and faults: vLLM's classes (SEEDS=…, or replay SEED=…), and whole engines
-	@status=0; $(if $(SEED),$(call twins_of_classes,1,$(SEED)),$(call twins_of_classes,$(SEEDS),0) \
+	@status=0; $(if $(SEED),$(call twins_of_classes,1,$(SEED),0),$(call twins_of_classes,$(SEEDS),0,$(SEEDS)) \
 		for test in test_whole test_sglang_twins test_served; do $(TEST_TWINS) $$test || status=1; done;) exit $$status
 
 measurements: setup versions-tools ## measure honest and faulty deviations of KV, the checksum of weights, and bytes a token (downloads a small model)
