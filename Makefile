@@ -74,7 +74,7 @@ RELEASED = target/release-build/release/weft
 ENVOY ?= target/envoy
 
 # Folder with the binaries of etcd, coredns and Kubernetes, for `make kubernetes`, or of SeaweedFS, for `make objects`. Default: PATH.
-# For `make gpu`, folder with weft, weft-lab and libweft_kv_native.so. Default: they are built.
+# For `make gpu` and `make rivals`, folder with weft, weft-lab and libweft_kv_native.so. Default: they are built.
 PROGRAMS ?=
 
 # `make gpu STAND_IN=1` needs no GPU. Otherwise, PYTHON has to have PyTorch.
@@ -107,8 +107,8 @@ else
 	@$(call real,$(BUILT)/debug,up)
 endif
 
-rivals: engine-tools release ## compare weft with vLLM's offloading and LMCache below real engines, on GPUs if there are some (MODEL=…; ARGS='--only weft')
-	@$(call real,$(dir $(RELEASED)),rivals)
+rivals: engine-tools fault-tools $(if $(PROGRAMS),,release) ## replay agents on real engines, alone and with weft, vLLM's offloading and LMCache (TRACE=…; MODEL=…; ARGS='--only weft'; PROGRAMS=folder of built ones)
+	@$(call real,$(or $(PROGRAMS),$(dir $(RELEASED))),rivals) $(if $(TRACE),--trace '$(TRACE)')
 
 build: setup ## build weft, weft-lab and the Python module, as tests use them
 	$(WEFT_FOR_TESTS) --lib

@@ -1,37 +1,39 @@
-"""The caches that `make rivals` compares. Each has the same memory on each host, and chunks of the same size."""
+"""The caches that `make rivals` compares. Each has the same memory on each host, and chunks of one page."""
 
 import contextlib
 import json
-import os
-import signal
+import shutil
 import time
 from pathlib import Path
 from typing import ClassVar
 
+import throttle
 from cluster import Cluster
+from engine import PAGE_TOKENS
 from process import Process, listens
 from testbed import HOSTS, Testbed
 
-CHUNK_TOKENS = 64
-RECOVERY_SECONDS = 25
-"""Time that engines get to find a restarted server: LMCache's connector has to see two of its heartbeats, 10 s apart."""
 LMCACHE_PORT = 5555
 VALKEY_PORT = 6379
 PEER_PORT = 5710
+WEFT_PORT = 7412
 
 
-class NoCache:
+class OwnCaches:
     """Engines with only their own prefix cache. The other caches add to this."""
 
-    title: ClassVar[str] = "no cache"
+    title: ClassVar[str] = "sticky sessions"
+    is_sticky: ClassVar[bool] = True
+    uses_memory: ClassVar[bool] = False
     options: ClassVar[list[str]] = []
     """Further options of the engines."""
     environment: ClassVar[dict[str, str]] = {}
 
-    def __init__(self, testbed: Testbed, logs: Path, memory: int) -> None:
+    def __init__(self, testbed: Testbed, logs: Path, memory: int, drive: int) -> None:
         self._testbed = testbed
         self._logs = logs
         self._memory = memory
+        self._drive = drive
 
     def start(self, stack: contextlib.ExitStack) -> None:
         """Start its processes, which `stack` will stop."""
@@ -48,14 +50,30 @@ class NoCache:
         """Return its processes."""
         return []
 
-    def kill_server(self, host: int) -> None:
-        """Kill its process on a host, if it has one, and have it started again."""
+    def throttle(self, stack: contextlib.ExitStack, prefill_bytes_per_second: float) -> None:  # noqa: ARG002
+        """Slow its links and drives down, in proportion to an engine that computes KV at this speed."""
+        throttle.links([VALKEY_PORT, WEFT_PORT], prefill_bytes_per_second)
 
 
-class Offloading(NoCache):
-    """vLLM's own offloading to host memory, with its tier that fetches from other engines over NIXL."""
+class RoundRobin(OwnCaches):
+    """The same behind a plain load balancer."""
+
+    title = "round-robin"
+    is_sticky = False
+
+
+class NoPrefixCache(RoundRobin):
+    """Engines that compute every prompt."""
+
+    title = "no prefix cache"
+    options: ClassVar[list[str]] = ["--no-enable-prefix-caching"]
+
+
+class Offloading(OwnCaches):
+    """vLLM's own offloading to host memory."""
 
     title = "vLLM's offloading"
+    uses_memory = True
     environment: ClassVar[dict[str, str]] = {
         "PYTHONHASHSEED": "0",
         "PYTHONPATH": str(Path(__file__).parents[2] / "tests/engines"),
@@ -67,10 +85,22 @@ class Offloading(NoCache):
         extra = {
             **({"spec_name": "TieringOffloadingSpec"} if self._testbed.gpus else on_cpu),
             "cpu_bytes_to_use": self._memory,
-            "block_size": CHUNK_TOKENS,
-            "secondary_tiers": [{"type": "p2p", "host": self._testbed.address(host), "port": PEER_PORT}],
+            "block_size": PAGE_TOKENS,
+            "secondary_tiers": self._tiers(host),
         }
         return {"kv_connector": "OffloadingConnector", "kv_role": "kv_both", "kv_connector_extra_config": extra}
+
+    def _tiers(self, host: int) -> list[object]:  # noqa: ARG002
+        return []
+
+
+class OffloadingWithPeers(Offloading):
+    """The same with its tier that fetches from other engines over NIXL. That keeps idle engines polling."""
+
+    title = "vLLM's offloading, peers"
+
+    def _tiers(self, host: int) -> list[object]:
+        return [{"type": "p2p", "host": self._testbed.address(host), "port": PEER_PORT}]
 
     def hint(self, host: int) -> dict[str, object]:  # noqa: D102
         source = {
@@ -81,10 +111,12 @@ class Offloading(NoCache):
         return {"kv_transfer_params": {"remote_kv_source": source}}
 
 
-class LMCache(NoCache):
+class LMCache(OwnCaches):
     """LMCache's server on each host."""
 
     title = "LMCache"
+    uses_memory = True
+    settings: ClassVar[dict[str, object]] = {}
     options: ClassVar[list[str]] = ["--disable-hybrid-kv-cache-manager"]
     environment: ClassVar[dict[str, str]] = {"LMCACHE_DISABLE_BANNER": "1", "LMCACHE_TRACK_USAGE": "false", "PYTHONHASHSEED": "0"}
 
@@ -96,7 +128,9 @@ class LMCache(NoCache):
         for host in HOSTS:
             address = self._testbed.address(host)
             command = ["lmcache", "server", f"--host={address}", f"--port={LMCACHE_PORT}", f"--http-host={address}"]
-            command += [f"--chunk-size={CHUNK_TOKENS}", f"--l1-size-gb={memory / 2**30}", "--eviction-policy=LRU"]
+            command += [f"--chunk-size={PAGE_TOKENS}", f"--l1-size-gb={memory / 2**30}", "--eviction-policy=LRU"]
+            # By default, it evicts a fifth of its memory when four fifths are used.
+            command += ["--eviction-trigger-watermark=0.9", "--eviction-ratio=0.1"]
             command += ["--supported-transfer-mode=auto", "--no-l1-use-lazy", f"--shm-name=rivals-{address}", "--disable-metrics"]
             self._servers[host] = Process(f"lmcache-{host}", [*command, *options], self._logs, self.environment)
             stack.callback(self._servers[host].stop)
@@ -107,7 +141,7 @@ class LMCache(NoCache):
         self._servers[host].wait_until(lambda: listens(self._testbed.address(host), LMCACHE_PORT))
 
     def connector(self, host: int) -> dict[str, object]:  # noqa: D102
-        extra = {"lmcache.mp.host": f"tcp://{self._testbed.address(host)}", "lmcache.mp.port": LMCACHE_PORT}
+        extra = {"lmcache.mp.host": f"tcp://{self._testbed.address(host)}", "lmcache.mp.port": LMCACHE_PORT, **self.settings}
         return {
             "kv_connector": "LMCacheMPConnector",
             "kv_role": "kv_both",
@@ -118,17 +152,16 @@ class LMCache(NoCache):
     def pids(self) -> list[int]:  # noqa: D102
         return [server.pid for server in self._servers.values()]
 
-    def kill_server(self, host: int) -> None:  # noqa: D102
-        self._servers[host].kill()
-        # By then the engine has missed a heartbeat, without which it would not register with the new server.
-        time.sleep(RECOVERY_SECONDS)
-        self._servers[host].start()
-        self._wait_for(host)
-        time.sleep(RECOVERY_SECONDS)
+
+class LazyLMCache(LMCache):
+    """It stores only what a device is about to evict."""
+
+    title = "LMCache, lazy"
+    settings: ClassVar[dict[str, object]] = {"lmcache.mp.lazy_offload": True}
 
 
 class LMCacheOverValkey(LMCache):
-    """The same with half of each host's memory. The other halves are one Valkey."""
+    """LMCache with half of each host's memory. The other halves are one Valkey."""
 
     title = "LMCache, Valkey"
 
@@ -147,30 +180,39 @@ class LMCacheOverValkey(LMCache):
         return [*super().pids(), self._valkey.pid]
 
 
-class Weft(NoCache):
+class Weft(OwnCaches):
     """A node on each host, and three metadata members. Requests do not pass the router."""
 
     title = "weft"
+    uses_memory = True
 
     def start(self, stack: contextlib.ExitStack) -> None:  # noqa: D102
-        self._cluster = Cluster(self._testbed, self._logs, self._memory)
+        shutil.rmtree(self._testbed.state / "cluster", ignore_errors=True)
+        self._cluster = Cluster(self._testbed, self._logs, self._memory, self._drive)
         stack.callback(self._cluster.stop)
+        stack.callback(self._cluster.save_metrics)
 
     def connector(self, host: int) -> dict[str, object]:  # noqa: D102
-        return self._cluster.connector(host)
+        return self._cluster.connector(host, block_tokens=PAGE_TOKENS)
 
     def pids(self) -> list[int]:  # noqa: D102
         return [pid for name, pid in self._cluster.pids().items() if not name.startswith("router")]
 
-    def kill_server(self, host: int) -> None:  # noqa: D102
-        os.kill(self._cluster.pids()[f"node-{host}"], signal.SIGKILL)
-        time.sleep(RECOVERY_SECONDS)
+    def throttle(self, stack: contextlib.ExitStack, prefill_bytes_per_second: float) -> None:  # noqa: D102
+        super().throttle(stack, prefill_bytes_per_second)
+        for host in HOSTS if self._drive else ():
+            node, block_bytes = self._cluster.pids()[f"node-{host}"], PAGE_TOKENS * self._testbed.token_bytes
+            stack.callback(throttle.drive(node, block_bytes, prefill_bytes_per_second, self._logs).stop)
 
 
-CACHES: dict[str, type[NoCache]] = {
-    "none": NoCache,
+ARMS: dict[str, type[OwnCaches]] = {
+    "none": NoPrefixCache,
+    "round-robin": RoundRobin,
+    "sticky": OwnCaches,
     "offloading": Offloading,
+    "peers": OffloadingWithPeers,
     "lmcache": LMCache,
+    "lazy": LazyLMCache,
     "valkey": LMCacheOverValkey,
     "weft": Weft,
 }

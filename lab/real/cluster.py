@@ -6,18 +6,19 @@ from pathlib import Path
 
 import engine
 from process import Process
-from testbed import Testbed
+from testbed import HOSTS, Testbed
 
 
 class Cluster(Process):
     """Three metadata members, a node with `memory` bytes for each host, and a router. It restarts those that end."""
 
-    def __init__(self, testbed: Testbed, logs: Path, memory: int) -> None:
+    def __init__(self, testbed: Testbed, logs: Path, memory: int, drive: int = 0) -> None:
         self._testbed = testbed
         self.state = testbed.state / "cluster"
         self.url = f"http://{testbed.subnet}.31:8080"
         self.console = f"http://{testbed.subnet}.31:7421"
         command = [str(testbed.weft), "up", "--no-engines", f"--state={self.state}", f"--subnet={testbed.subnet}"]
+        command += [f"--disk={drive >> 10}KiB"] if drive else []
         super().__init__("weft", [*command, f"--host-memory={memory >> 10}KiB"], logs)
         self.wait_until(lambda: "weft is up" in self.log.read_text())
 
@@ -40,6 +41,12 @@ class Cluster(Process):
         """Return the running processes by their names."""
         listed = json.loads((self.state / "up.json").read_text())
         return {name: entry["pid"] for name, entry in listed.items() if entry.get("pid")}
+
+    def save_metrics(self) -> None:
+        """Write the metrics of each node to a file beside the log."""
+        for host in HOSTS:
+            with urllib.request.urlopen(f"http://{self._testbed.subnet}.{20 + host}:7411/metrics", timeout=30) as response:
+                self.log.with_name(f"node-{host}.metrics").write_bytes(response.read())
 
     def healthy_engines(self) -> int:
         """Return the number of engines to which the router sends requests."""

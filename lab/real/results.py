@@ -2,69 +2,79 @@
 
 import html
 import statistics
+from collections.abc import Sequence
+from dataclasses import dataclass
 
-from load import Measurement
-
-Results = dict[str, dict[str, Measurement]]
-"""By situation, then by cache. The first cache of each situation is none."""
+from trial import Measurement
 
 HEAD = (
-    "| situation | cache | hit rate | TTFT, median | worst | requests/s within target | CPU-s | ns a loaded byte | equal |\n"
-    "|---|---|--:|--:|--:|--:|--:|--:|--:|"
+    "| situation | cache | prompt tokens computed | to the ideal pool | CPU-s a request | mean TTFT | equal responses |\n"
+    "|---|---|--:|--:|--:|--:|--:|"
 )
+IDEAL = "ideal pool"
+COLOURS = {"weft": "#0B6E99", IDEAL: "#D5DBE1"}
 
 
-def table(results: Results, target: float | None) -> str:
-    """Return a table in Markdown. Without a `target` for TTFT, it is half of each situation's median without a cache."""
+@dataclass(frozen=True)
+class Comparison:
+    """The arms of one situation."""
+
+    situation: str
+    prompt_tokens: int
+    ideal_tokens: int
+    by_arm: dict[str, Measurement]
+
+    def percentages(self) -> dict[str, float]:
+        """Return how much of the prompts each arm has computed, and the ideal pool."""
+        computed = {arm: run.computed_tokens for arm, run in self.by_arm.items()} | {IDEAL: self.ideal_tokens}
+        return {arm: 100 * tokens / self.prompt_tokens for arm, tokens in computed.items()}
+
+
+def table(comparisons: Sequence[Comparison]) -> str:
+    """Return a table in Markdown. Responses are compared with those of a situation's first arm."""
     lines = [HEAD]
-    for situation, by_cache in results.items():
-        baseline = next(iter(by_cache.values()))
-        within = target or _median(baseline) / 2
-        label = f"{situation} (target {within:.2f} s)"
-        for cache, run in by_cache.items():
-            pairs = zip(run.responses, baseline.responses, strict=True)
+    for comparison in comparisons:
+        label, first = comparison.situation, next(iter(comparison.by_arm.values()))
+        for arm, run in comparison.by_arm.items():
+            equal = sum(ours == theirs for ours, theirs in zip(run.responses, first.responses, strict=True))
             cells = [
                 label,
-                cache,
-                f"{100 * run.cached_tokens / max(run.prompt_tokens, 1):.0f} %",
-                f"{_median(run):.2f} s" if run.ttfts else "failed",
-                f"{max(run.ttfts):.2f} s" if run.ttfts else "",
-                f"{sum(ttft <= within for ttft in run.ttfts) / run.seconds:.2f}",
-                "" if run.cpu_seconds is None else f"{run.cpu_seconds:.2f}",
-                f"{1e9 * run.cpu_seconds / run.loaded_bytes:.1f}" if run.cpu_seconds and run.loaded_bytes else "",
-                f"{sum(text is not None and text == expected for text, expected in pairs)} of {len(run.responses)}",
+                arm,
+                f"{comparison.percentages()[arm]:.1f} %",
+                f"{run.computed_tokens / comparison.ideal_tokens:.2f}",
+                f"{run.cpu_seconds / len(run.responses):.3f}",
+                f"{statistics.mean(run.ttfts):.2f} s",
+                f"{equal} of {len(run.responses)}",
             ]
             lines.append(f"| {' | '.join(cells)} |")
             label = ""
     return "\n".join(lines)
 
 
-def picture(results: Results, title: str) -> str:
-    """Return an SVG with a panel for each situation, two in a row, and in each a bar for each cache's median TTFT."""
-    scale = 210 / max(0.001, *(_median(run) for by_cache in results.values() for run in by_cache.values()))
-    panel = 44 + 24 * max(map(len, results.values()))
-    height = 52 + panel * -(-len(results) // 2)
-    parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 860 {height}" font-family="Helvetica, Arial, sans-serif">',
-        f'<rect width="860" height="{height}" fill="#FFFFFF"/>',
-        f'<text x="24" y="32" font-size="17">{html.escape(title)}</text>',
+def picture(comparisons: Sequence[Comparison]) -> str:
+    """Return an SVG with two panels in a row: one for each of the four situations with the most arms."""
+    shown = sorted(comparisons, key=lambda one: (-len(one.by_arm), -max(one.percentages().values())))[:4]
+    parts, top = [], 68
+    for first in range(0, len(shown), 2):
+        pair = shown[first : first + 2]
+        for column, comparison in enumerate(pair):
+            parts += _panel(comparison, 24 + 420 * column, top)
+        top += 62 + 22 * max(len(comparison.by_arm) for comparison in pair)
+    head = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 860 {top - 16}" font-family="Helvetica, Arial, sans-serif">',
+        '<rect width="100%" height="100%" fill="#FFFFFF"/>',
+        '<text x="24" y="32" font-size="17">Prompt tokens of coding agents that two vLLM engines compute: less is better</text>',
     ]
-    for number, (situation, by_cache) in enumerate(results.items()):
-        left = 24 + 420 * (number % 2)
-        top = 68 + panel * (number // 2)
-        parts.append(f'<text x="{left}" y="{top}" font-size="14" font-weight="bold">{situation}</text>')
-        for row, (cache, run) in enumerate(by_cache.items()):
-            y = top + 12 + 24 * row
-            width = _median(run) * scale
-            colour = "#0B6E99" if cache == "weft" else "#9AA5B1"
-            value = f"{_median(run):.2f} s" if run.ttfts else "failed"
-            parts += [
-                f'<text x="{left + 122}" y="{y + 14}" font-size="13" text-anchor="end">{cache}</text>',
-                f'<rect x="{left + 130}" y="{y}" width="{width:.1f}" height="18" fill="{colour}"/>',
-                f'<text x="{left + 136 + width:.1f}" y="{y + 14}" font-size="13">{value}</text>',
-            ]
-    return "\n".join([*parts, "</svg>\n"])
+    return "\n".join([*head, *parts, "</svg>\n"])
 
 
-def _median(run: Measurement) -> float:
-    return statistics.median(run.ttfts) if run.ttfts else 0.0
+def _panel(comparison: Comparison, left: int, top: int) -> list[str]:
+    parts = [f'<text x="{left}" y="{top}" font-size="14" font-weight="bold">{html.escape(comparison.situation)}</text>']
+    for row, (arm, percent) in enumerate(comparison.percentages().items()):
+        y, width = top + 12 + 22 * row, 1.9 * percent
+        parts += [
+            f'<text x="{left + 152}" y="{y + 13}" font-size="13" text-anchor="end">{html.escape(arm)}</text>',
+            f'<rect x="{left + 160}" y="{y}" width="{width:.1f}" height="17" fill="{COLOURS.get(arm, "#9AA5B1")}"/>',
+            f'<text x="{left + 166 + width:.1f}" y="{y + 13}" font-size="13">{percent:.1f} %</text>',
+        ]
+    return parts

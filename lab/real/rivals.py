@@ -1,140 +1,95 @@
-"""Compares KV caches below the same real engines, with the same memory and requests (docs/benchmarks.md)."""
+"""Replays coding agents on real engines with each cache, and counts what the engines compute (docs/benchmarks.md)."""
 
 import argparse
-import contextlib
+import hashlib
+import itertools
 import json
+import math
 import sys
-import time
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, replace
+from pathlib import Path
 
-import load
+import ideal
+import recorded
 import results
 import testbed as testbeds
-from caches import CACHES, NoCache
-from engine import PAGE_TOKENS, Engine
-from load import Measurement
+import throttle
+import traffic
+import workloads
+from caches import ARMS
+from engine import PAGE_TOKENS
 from process import step
-from testbed import HOSTS, Testbed
-from traffic import Traffic
-
-STORE_SECONDS = 2
-"""Pause between turns, in which caches finish storing."""
+from testbed import HOSTS
+from trial import Measurement, Trial
+from workloads import SITUATIONS, Situation
 
 
-@dataclass(frozen=True)
-class Workload:
-    """How much is sent, and how much memory there is for it."""
-
-    traffic: Traffic
-    conversations: int
-    """Conversations that fit into a host's memory."""
-    concurrency: int
-
-    @property
-    def context_tokens(self) -> int:
-        """Room for the longest request."""
-        return self.traffic.last + 2 * PAGE_TOKENS
-
-    @property
-    def few(self) -> int:
-        """Conversations that leave a quarter of the memory free, since LMCache evicts when 80 % are used."""
-        return self.conversations * 3 // 4
+def arguments() -> argparse.Namespace:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(prog="make rivals ARGS=", description=__doc__)
+    testbeds.add_arguments(parser, "target/rivals", testbeds.TINY)
+    parser.add_argument("--trace", type=Path, help="sessions to replay instead of generated ones")
+    parser.add_argument("--only", nargs="*", choices=ARMS, help="measure only these, and keep the others' last results")
+    parser.add_argument("--situations", nargs="+", choices=SITUATIONS, help="default: all; for a trained model on a CPU, equal")
+    parser.add_argument("--unthrottled", action="store_true", help="do not slow links and drives down to the pace of a CPU")
+    return parser.parse_args()
 
 
-ON_CPU = Workload(Traffic(first=264, added=64), conversations=8, concurrency=2)
-ON_GPU = Workload(Traffic(first=4104, added=1024), conversations=64, concurrency=16)
+def prepare(args: argparse.Namespace) -> Trial:
+    """Get the model and the requests."""
+    testbed = testbeds.prepare(args)
+    is_throttled = not testbed.gpus and not args.unthrottled
+    if is_throttled:
+        throttle.enter_own_network()
+    workload = workloads.TINY if args.model == testbeds.TINY else workloads.ON_GPU if testbed.gpus else workloads.SAMPLE
+    sessions = recorded.sessions(args.trace, workload.shrink) if args.trace else traffic.generated(workload.shrink)
+    turns = list(itertools.islice(traffic.interleave(sessions, workload.agents, workload.context_tokens), workload.requests))
+    if not turns:
+        sys.exit(f"{args.trace} has no session that begins with at most {workload.context_tokens * workload.shrink} tokens")
+    return Trial(testbed, workload, turns, is_throttled)
 
 
-def situations(testbed: Testbed, workload: Workload, name: str) -> dict[str, Measurement]:
-    """Start a cache and two engines, and take them through all situations."""
-    logs = testbed.state / name
-    cache: NoCache = CACHES[name](testbed, logs, workload.conversations * workload.traffic.last * testbed.token_bytes)
-    traffic = workload.traffic
-    # A device has room for the requests that run, and no more.
-    pages = workload.concurrency * workload.context_tokens // PAGE_TOKENS + 1
-    options = [f"--max-model-len={workload.context_tokens}", f"--num-gpu-blocks-override={pages}", *cache.options]
-    measured = {}
+def folder_of(trial: Trial, situation: Situation, arm: str) -> Path:
+    """Return where a replay keeps its logs and its result. Replays that differ in nothing have the same folder."""
+    sizes = situation if ARMS[arm].uses_memory else replace(situation, memory=0, drive=0)
+    inputs = hashlib.sha256(repr((trial.testbed.model, trial.workload, trial.turns, trial.is_throttled)).encode())
+    name = f"{arm}-{sizes.device}-{sizes.memory}-{sizes.drive}{'-disturbed' * sizes.is_disturbed}"
+    return trial.testbed.state / inputs.hexdigest()[:8] / name
 
-    def warm_up(engine: Engine) -> None:
-        engine.wait_until_ready()
-        load.measure(testbed, engine, [traffic.prompt(f"warm-up {time.monotonic_ns()}", 0)], cache.pids)
 
-    def next_turn(situation: str, turn: int) -> None:
-        step(f"{cache.title}: {situation}")
-        time.sleep(STORE_SECONDS)
-        prompts = traffic.round(workload.few, turn)
-        measured[situation] = load.measure(testbed, second, prompts, cache.pids, extra_body=cache.hint(HOSTS[0]))
-
-    with contextlib.ExitStack() as stack:
-        step(f"{cache.title}: starting (logs: {logs})")
-        cache.start(stack)
-        engines = []
-        for host in HOSTS:
-            engines.append(Engine(testbed, host, logs, cache.connector(host), options, cache.environment))
-            stack.callback(engines[-1].stop)
-        first, second = engines
-        for engine in engines:
-            engine.wait_until_ready()
-        for engine in engines:
-            warm_up(engine)
-        load.measure(testbed, first, traffic.round(workload.few, 0), cache.pids)
-        next_turn("on another host", 1)
-
-        step(f"{cache.title}: restarting {second.name}")
-        second.stop()
-        second.start()
-        warm_up(second)
-        next_turn("after the engine's restart", 2)
-
-        step(f"{cache.title}: killing its server beside {second.name}")
-        cache.kill_server(HOSTS[1])
-        next_turn("after the cache server was killed", 3)
-
-        second.stop()
-        situation = "with three times the memory's worth"
-        step(f"{cache.title}: {situation}")
-        prompts = traffic.interleaved(3 * workload.conversations)
-        measured[situation] = load.measure(testbed, first, prompts, cache.pids, concurrency=workload.concurrency)
-    return measured
+def compare(trial: Trial, situation: Situation) -> results.Comparison:
+    """Collect the last results of a situation."""
+    prompts = [turn.prompt for _, turn in trial.turns]
+    pool_tokens = len(HOSTS) * trial.workload.device_tokens * (situation.device + situation.memory)
+    files = {ARMS[arm].title: folder_of(trial, situation, arm) / "result.json" for arm in ARMS if arm in situation.arms}
+    return results.Comparison(
+        situation.title,
+        sum(map(len, prompts)),
+        ideal.computed_tokens(prompts, math.inf if situation.drive else pool_tokens, PAGE_TOKENS),
+        {title: Measurement(**json.loads(file.read_text())) for title, file in files.items() if file.exists()},
+    )
 
 
 def main() -> None:
     """Measure the caches, and write the table and the picture."""
-    parser = argparse.ArgumentParser(prog="make rivals ARGS=", description=__doc__)
-    testbeds.add_arguments(parser, "target/rivals")
-    parser.add_argument("--only", nargs="*", choices=CACHES, help="measure only these, and keep the others' last results")
-    parser.add_argument("--ttft-target", type=float, metavar="SECONDS", help="default: half of the median without a cache")
-    args = parser.parse_args()
-    testbed = testbeds.prepare(args)
-    workload = ON_GPU if testbed.gpus else ON_CPU
+    args = arguments()
+    trial = prepare(args)
+    names = args.situations or (["equal"] if trial.workload is workloads.SAMPLE else SITUATIONS)
+    wanted = [(SITUATIONS[name], arm) for name in names for arm in SITUATIONS[name].arms if args.only is None or arm in args.only]
+    runs = {folder_of(trial, situation, arm): (situation, ARMS[arm]) for situation, arm in wanted}
+    for number, (folder, (situation, arm)) in enumerate(runs.items(), 1):
+        step(f"{number} of {len(runs)}: {arm.title}; {situation.title} (logs: {folder})")
+        (folder / "result.json").write_text(json.dumps(asdict(trial.run(situation, arm, folder))))
 
-    measured: results.Results = {}
-    for name, cache in CACHES.items():
-        file = testbed.state / name / "results.json"
-        kept = json.loads(file.read_text()) if file.exists() else {}
-        is_kept = kept.get("model") == testbed.model and kept.get("workload") == asdict(workload)
-        if args.only is None or name in args.only or (cache is NoCache and not is_kept):
-            runs = {situation: asdict(run) for situation, run in situations(testbed, workload, name).items()}
-            kept = {"model": testbed.model, "workload": asdict(workload), "runs": runs}
-            file.write_text(json.dumps(kept))
-        elif not is_kept:
-            continue
-        for situation, run in kept["runs"].items():
-            measured.setdefault(situation, {})[cache.title] = Measurement(**run)
-
-    table = results.table(measured, args.ttft_target)
-    device = "GPUs" if testbed.gpus else "a CPU"
-    title = f"Median TTFT of a chat's next turn: vLLM with {testbed.model.rpartition('/')[2]} on {device}"
-    (testbed.state / "rivals.md").write_text(table + "\n")
-    (testbed.state / "rivals.svg").write_text(results.picture(measured, title))
-    print(f"\n{table}\n")
-    if not testbed.gpus:
-        print("On a CPU, TTFT mostly measures how many tokens the model had to compute.")
-    print(f"table and picture: {testbed.state}/rivals.md, rivals.svg")
+    comparisons = [one for situation in SITUATIONS.values() if (one := compare(trial, situation)).by_arm]
+    table, state = results.table(comparisons), trial.testbed.state
+    (state / "rivals.md").write_text(table + "\n")
+    (state / "rivals.svg").write_text(results.picture(comparisons))
+    print(f"\n{table}\n\ntable and picture: {state}/rivals.md, rivals.svg")
 
 
 if __name__ == "__main__":
     try:
         main()
     except KeyboardInterrupt:
-        sys.exit("interrupted: `make rivals ARGS='--only …'` measures the caches that are left")
+        sys.exit("interrupted: `make rivals ARGS='--situations … --only …'` measures what is left")

@@ -23,8 +23,7 @@ fi
 PATH=$VENV/bin:$PATH
 
 if [ "$SCRIPT" = rivals ]; then
-    # `vllm bench serve` reads its requests with pandas.
-    python -c 'import pandas' 2>/dev/null || python $PIP --no-warn-conflicts pandas
+    python -c 'import zstandard' 2>/dev/null || python $PIP --no-warn-conflicts zstandard
     PATH=$PATH:$ENGINES/valkey/bin
     command -v valkey-server >/dev/null || {
         echo "Installing Valkey from conda-forge ..."

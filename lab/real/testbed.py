@@ -4,6 +4,7 @@ import argparse
 import json
 import re
 import signal
+import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +16,8 @@ from huggingface_hub import snapshot_download
 from process import step
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+TINY = "tiny"
+"""Stands for a Llama with two layers of random weights."""
 HOSTS = (1, 2)
 """This machine plays two hosts, each with an engine and a loopback address."""
 
@@ -49,10 +52,10 @@ class Testbed:
         return f"{self.subnet}.{60 + host}"
 
 
-def add_arguments(parser: argparse.ArgumentParser, state: str) -> None:
+def add_arguments(parser: argparse.ArgumentParser, state: str, model: str = MODEL) -> None:
     """Add the arguments that `prepare` reads."""
     parser.add_argument("--weft", type=Path, required=True, help="the program weft")
-    parser.add_argument("--model", default=MODEL, help="name on Hugging Face, or folder (default: %(default)s)")
+    parser.add_argument("--model", default=model, help="name on Hugging Face, or folder (default: %(default)s)")
     parser.add_argument("--state", type=Path, default=Path(state), help="folder for logs and results (default: %(default)s)")
     parser.add_argument("--subnet", type=_subnet, default="127.0.0", help="loopback subnet (default: %(default)s)")
 
@@ -61,7 +64,12 @@ def prepare(args: argparse.Namespace) -> Testbed:
     """Download the model. From here on, SIGTERM ends the script as Ctrl-C does."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     folder = Path(args.model)
-    if not folder.is_dir():
+    if args.model == TINY:
+        folder = args.state / TINY
+        if not (folder / "model.safetensors").exists():
+            script = Path(__file__).parents[2] / "tests/engines/tiny_model.py"
+            subprocess.run([sys.executable, script, folder, "0", "256"], check=True)
+    elif not folder.is_dir():
         step(f"getting {args.model}")
         try:
             folder = Path(snapshot_download(args.model, allow_patterns=["*.json", "*.safetensors", "*.jinja", "*.model"]))

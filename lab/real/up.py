@@ -113,9 +113,7 @@ def run(testbed: Testbed, *, once: bool) -> None:
         step(f"starting 2 engines of vLLM on {'GPUs' if testbed.gpus else 'the CPU'}, which takes a minute or two (logs: {logs})")
         engines = {}
         for host in HOSTS:
-            # The build is not optimised, and all processes share the cores. A load never takes longer than computing would.
-            connector = cluster.connector(host, load_deadline=20)
-            engine = Engine(testbed, host, logs, connector, [f"--max-model-len={CONTEXT_TOKENS}"])
+            engine = Engine(testbed, host, logs, cluster.connector(host), [f"--max-model-len={CONTEXT_TOKENS}"])
             stack.callback(engine.stop)
             engines[engine.name] = engine
         stack.callback(step, "stopping")

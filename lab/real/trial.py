@@ -1,0 +1,95 @@
+"""One replay: a cache and two new engines in one situation."""
+
+import contextlib
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import load
+import traffic
+from caches import OwnCaches
+from engine import PAGE_TOKENS, Engine
+from process import cpu_seconds
+from testbed import HOSTS, Testbed
+from traffic import Request, Turn
+from workloads import MOVES, Situation, Workload
+
+
+@dataclass
+class Measurement:
+    """What a replay took."""
+
+    computed_tokens: int
+    cpu_seconds: float
+    """Of engines and cache together, without their starts."""
+    ttfts: list[float]
+    responses: list[list[int]]
+
+
+@dataclass(frozen=True)
+class Trial:
+    """What all replays of a comparison have in common."""
+
+    testbed: Testbed
+    workload: Workload
+    turns: Sequence[tuple[int, Turn]]
+    is_throttled: bool
+
+    def run(self, situation: Situation, arm: type[OwnCaches], logs: Path) -> Measurement:
+        """Start everything, replay the turns, and stop it again."""
+        device_bytes = self.workload.device_tokens * self.testbed.token_bytes
+        cache = arm(self.testbed, logs, situation.memory * device_bytes, situation.drive * device_bytes)
+        requests = traffic.route(self.turns, HOSTS, is_sticky=arm.is_sticky, moves=MOVES * situation.is_disturbed)
+        measurement = Measurement(0, 0, [], [])
+        with contextlib.ExitStack() as stack:
+            cache.start(stack)
+            engines = {}
+            for host in HOSTS:
+                options = [*self._options(situation), *arm.options]
+                engines[host] = Engine(self.testbed, host, logs, cache.connector(host), options, arm.environment)
+                stack.callback(engines[host].stop)
+            for engine in engines.values():
+                engine.wait_until_ready()
+            tokens_per_second = max(map(self._warm_up, engines.values()))
+            if self.is_throttled:
+                cache.throttle(stack, tokens_per_second * self.testbed.token_bytes)
+            half = len(requests) // 2
+            self._replay(requests[:half], engines, cache, measurement)
+            if situation.is_disturbed:
+                engines[HOSTS[-1]].stop()
+                engines[HOSTS[-1]].start()
+                engines[HOSTS[-1]].wait_until_ready()
+            self._replay(requests[half:], engines, cache, measurement)
+        return measurement
+
+    def _options(self, situation: Situation) -> list[str]:
+        return [
+            f"--max-model-len={self.workload.context_tokens}",
+            f"--max-num-batched-tokens={self.workload.step_tokens}",
+            f"--num-gpu-blocks-override={situation.device * self.workload.device_tokens // PAGE_TOKENS + 1}",
+        ]
+
+    def _warm_up(self, engine: Engine) -> float:
+        """Return the tokens a second at which an engine computes a prompt of the mean length."""
+        load.complete(engine, Turn(traffic.tokens("first", PAGE_TOKENS - 1), 1, 0), {})
+        length = sum(len(turn.prompt) for _, turn in self.turns) // len(self.turns)
+        began = time.monotonic()
+        load.complete(engine, Turn(traffic.tokens(engine.name, length), 1, 0), {})
+        return length / (time.monotonic() - began)
+
+    def _replay(self, requests: Sequence[Request], engines: dict[int, Engine], cache: OwnCaches, into: Measurement) -> None:
+        def send(request: Request) -> load.Response:
+            hint = cache.hint(request.last_host) if request.host != request.last_host else {}
+            return load.complete(engines[request.host], request.turn, hint)
+
+        def computed_tokens() -> int:
+            return sum(engine.prompt_tokens()["local_compute"] for engine in engines.values())
+
+        pids = [*cache.pids(), *(engine.pid for engine in engines.values())]
+        tokens_before, cpu_before = computed_tokens(), cpu_seconds(pids)
+        responses = load.replay(requests, self.workload.concurrency, send)
+        into.cpu_seconds += cpu_seconds(pids) - cpu_before
+        into.computed_tokens += computed_tokens() - tokens_before
+        into.ttfts += [response.ttft_seconds for response in responses]
+        into.responses += [response.tokens for response in responses]
