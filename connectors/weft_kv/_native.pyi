@@ -134,10 +134,13 @@ class Client:
         rank: int | None = None,
         tenant: str | None = None,
         identity: Identity | None = None,
+        device_blocks: int = 0,
+        extend_loads: bool = False,
     ) -> Client:
         """Attach the engine, once, with its first rank; or, with ``rank``, another process of the engine as that rank.
 
         Rows are that rank's part of each block. ``tenant`` is charged for blocks without an owner. Does not wait.
+        ``device_blocks``: size of the engine's own cache. ``extend_loads``: deadlines of loads count from their last block.
         """
     def of(self, owner: bytes) -> Client:
         """Return the same client for blocks of this owner (``BlockHasher.owner``): they count towards its tenant's quota."""
@@ -174,6 +177,17 @@ class Client:
         """Announce the prompt of a request with a router's ``tag``. ``stored``: the engine stores its blocks at once."""
     def announce_response(self, tag: str, blocks: Iterable[bytes]) -> None:
         """Announce that such a request has ended, with the blocks that follow those of its prompt. Never waits."""
+    @property
+    def wants_backing(self) -> bool:
+        """Whether the node's last answer to ``lookup_usable`` has asked the engine to back blocks."""
+    def back(self, blocks: Sequence[bytes]) -> None:
+        """Promise to write these blocks back before the device evicts them, and when they are recalled. Never waits."""
+    def withdraw(self, blocks: Sequence[bytes]) -> None:
+        """End that promise, whether it was kept or not. Never waits."""
+    def recalled(self, seconds: float) -> list[bytes]:
+        """Wait at most so long for the node to recall blocks, and return them."""
+    def writing_back(self) -> Client:
+        """Return the same client, whose stores are write-backs."""
     def computes(self, tokens_per_second: float) -> None:
         """Report how fast the engine computes prompts: the node loads no block that is computed sooner. Never waits."""
     def revise(self, revision: str) -> None:

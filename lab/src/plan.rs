@@ -151,6 +151,9 @@ struct FleetArgs {
     /// Speed at which a host reads from its disk, in GB/s.
     #[arg(long, default_value_t = 5.0)]
     disk_gbps: f64,
+    /// How often a disk may be written in a day (DWPD): `disk.write_budget` of its node, divided by its size.
+    #[arg(long, default_value_t = 1.0)]
+    disk_dwpd: f64,
     /// How requests are distributed today, without weft.
     #[arg(long, default_value = "round-robin", value_parser = clap::builder::PossibleValuesParser::new(NAMES.iter().filter(|name| **name != "oracle-pool")))]
     routing: String,
@@ -214,10 +217,11 @@ impl PlanArgs {
 impl FleetArgs {
     /// The fleet, with a single engine for now.
     fn check(&self) -> anyhow::Result<Fleet> {
-        let positive = [self.prefill, self.kv_bytes, Some(self.disk_gbps)];
+        let positive = [self.prefill, self.kv_bytes, Some(self.disk_gbps), Some(self.disk_dwpd)];
         let wrong = positive.iter().flatten().any(|number| !(number.is_finite() && *number > 0.0));
         if wrong || !(self.peer_gbps.is_finite() && self.peer_gbps >= 0.0) {
-            let wrong = "--prefill, --kv-bytes and --disk-gbps have to be over 0, and --peer-gbps at least 0";
+            let wrong =
+                "--prefill, --kv-bytes, --disk-gbps and --disk-dwpd have to be over 0, and --peer-gbps at least 0";
             return Err(Fault::Usage(wrong.to_owned()).into());
         }
         let read = |path| model_config::read(path, self.kv_cache_dtype, self.mtp);
@@ -245,6 +249,7 @@ impl FleetArgs {
             setup,
             routing: self.routing.clone(),
             disk_bytes_per_s: self.disk_gbps * 1e9,
+            disk_writes_per_day: self.disk_dwpd,
             kv_size,
             tail_bytes: 0.0,
         })

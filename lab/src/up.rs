@@ -88,6 +88,9 @@ pub(crate) struct UpArgs {
     /// default, the simulated engines may use all of it.
     #[arg(long)]
     pub(crate) contract_memory: Option<ByteSize>,
+    /// Size of a disk tier for each node, in the state folder. By default, there is none.
+    #[arg(long)]
+    pub(crate) disk: Option<ByteSize>,
     /// Number of engines that only prefill prompts for the other engines.
     #[arg(long, default_value_t = 0)]
     pub(crate) prefill_engines: u8,
@@ -145,6 +148,7 @@ pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
         kv_bytes_per_token: args.kv_bytes,
         host_memory: args.host_memory,
         contract_memory: args.contract_memory,
+        disk: args.disk,
         prefill_engines: args.prefill_engines,
     };
     let plan = Plan::new(state.clone(), args.subnet, args.port, sizing);

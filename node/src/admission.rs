@@ -1,9 +1,7 @@
 //! The admission rule of the disk tier or of the object tier, for a tier of some size.
 
-use weft_store::disk::{Admission, AdmitAll, SeenTwice};
+use weft_store::disk::{Admission, AdmissionRule};
 use weft_types::ByteSize;
-
-use crate::config::DiskAdmission;
 
 /// Assumed size of a block, for how many evicted ones to remember: 256 KiB. Smaller ones are forgotten sooner.
 const REMEMBERED_BLOCK: u64 = 256 << 10;
@@ -15,18 +13,15 @@ const REMEMBERED: (u64, u64) = (64 << 10, 16 << 20);
 const REMEMBERED_BYTES: u64 = 4;
 
 /// The rule for a tier of this size.
-pub(crate) fn rule(which: DiskAdmission, size: ByteSize) -> Box<dyn Admission> {
-    match which {
-        DiskAdmission::All => Box::new(AdmitAll),
-        DiskAdmission::SeenTwice => Box::new(SeenTwice::new(usize::try_from(remembered(size)).unwrap_or(usize::MAX))),
-    }
+pub(crate) fn rule(which: AdmissionRule, size: ByteSize) -> Admission {
+    Admission::new(which, usize::try_from(memory(which, size) / REMEMBERED_BYTES).unwrap_or(usize::MAX))
 }
 
 /// Memory that [`rule`] takes.
-pub(crate) fn memory(which: DiskAdmission, size: ByteSize) -> u64 {
+pub(crate) fn memory(which: AdmissionRule, size: ByteSize) -> u64 {
     match which {
-        DiskAdmission::All => 0,
-        DiskAdmission::SeenTwice => remembered(size) * REMEMBERED_BYTES,
+        AdmissionRule::All => 0,
+        AdmissionRule::Likeliest | AdmissionRule::SeenTwice => remembered(size) * REMEMBERED_BYTES,
     }
 }
 

@@ -137,6 +137,8 @@ pub(crate) struct Evicted {
     pub(crate) unused: u64,
     /// Of all of them, blocks that the tier below had not been offered before.
     pub(crate) missed: u64,
+    /// Besides them, copies of what a device or another node had.
+    pub(crate) spares: u64,
 }
 
 impl Evicted {
@@ -147,6 +149,7 @@ impl Evicted {
             over_share: self.over_share + held.over_share,
             unused: self.unused + held.unused,
             missed: self.missed + held.missed,
+            spares: self.spares + held.dropped_spares,
         }
     }
 }
@@ -490,7 +493,7 @@ impl Inner {
             Some(changes) => changes.into_iter().for_each(|change| self.orphaned.push(change)),
             None => self.orphaned.overflow(),
         }
-        for block in tier.blocks() {
+        for block in tier.listed() {
             self.orphaned.push(TierChange::Removed(block));
         }
         self.evicted = self.evicted.and(tier.held());

@@ -44,7 +44,13 @@ when_asked! {
         /// Arenas that were given up in use, to divide the memory anew between contracts. Their engines attached again,
         /// to smaller or larger ones.
         divided: IntCounter("weft_node_divided_arenas_total"),
-        /// Blocks evicted from host memory to make room.
+        /// Bytes of KV cache for which the devices of the attached engines have room. Host memory should have no less.
+        device_capacity: IntGauge("weft_node_device_capacity_bytes"),
+        /// Blocks that have left host memory while a device has them, and that its engine will write back.
+        device_only: IntGauge("weft_node_device_only_blocks"),
+        /// Blocks that have made room in host memory because a device or another node had them.
+        dropped: IntCounter("weft_node_dropped_copies_total"),
+        /// Other blocks evicted from host memory to make room.
         evicted: IntCounter("weft_node_evicted_blocks_total"),
         /// Of the evicted blocks, those that were never requested since the node started. Prefetches and pushes count
         /// as requests.
@@ -61,9 +67,12 @@ impl Holdings {
     fn count(&self) {
         let mut total = Held::default();
         let mut bytes = 0;
+        let mut device_capacity = 0;
         for arena in self.tiers.arenas.all() {
             let held = arena.tier().held();
             total.complete += held.complete;
+            total.on_device += held.on_device;
+            device_capacity += arena.tier().device_capacity() as u64 * arena.region().geometry().block_bytes;
             total.pinned += held.pinned;
             total.leased += held.leased;
             total.promised += held.promised;
@@ -98,6 +107,9 @@ impl Holdings {
         set(&self.memory, "arenas", all - left);
         advance(&self.divided, self.tiers.arenas.divided());
         let evicted = self.tiers.arenas.evicted();
+        self.device_capacity.set(saturating(device_capacity));
+        self.device_only.set(saturating(total.on_device as u64));
+        advance(&self.dropped, evicted.spares);
         advance(&self.evicted, evicted.blocks);
         advance(&self.evicted_unused, evicted.unused);
         advance(&self.evicted_for.with_label_values(&["over_quota"]), evicted.over_quota);

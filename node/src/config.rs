@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use weft_rdma::RdmaConfig;
 use weft_service::address::{self, Addresses};
 use weft_service::config::{IdentityFiles, duration};
+use weft_store::disk::AdmissionRule;
 use weft_transport::RailSpec;
 use weft_types::{BlockSize, ByteSize, EndpointId, NodeId};
 
@@ -64,9 +65,10 @@ pub struct Config {
     /// every user can connect to the socket, and the daemon refuses those who are not listed.
     #[serde(default)]
     pub allow_uids: Vec<u32>,
-    /// Size of the shared memory for cached blocks, of all contracts together. Default 1GiB, at least 2MiB. The memory
-    /// stays allocated while the daemon runs, and other programs cannot use it.
-    #[serde(default = "default_host_memory")]
+    /// Size of the shared memory for cached blocks, of all contracts together; or its share of the host's memory, such as
+    /// `50%`. Default 1GiB, at least 2MiB. It adds to the KV cache on the host's devices, so give it at least as much as they
+    /// have. The memory stays allocated while the daemon runs, and other programs cannot use it.
+    #[serde(default = "default_host_memory", deserialize_with = "crate::host_share::deserialize")]
     pub host_memory: ByteSize,
     /// Most shared memory for one contract, that is, for engines with the same model and block layout, at least 2MiB.
     /// Default, and the most that is possible: all of `host_memory` that `resp` leaves. If that is too little for all
@@ -112,10 +114,11 @@ pub struct Config {
     /// Labels for operators, such as zone or rack. Default none.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Timeout for fetching blocks from another node, after which the engine computes what did not arrive. Default 2s.
-    /// An engine may request a shorter timeout, but not a longer one.
-    #[serde(default = "default_fetch_deadline", with = "duration")]
-    pub fetch_deadline: Duration,
+    /// Timeout for fetching blocks from another node or tier, after which the engine computes what did not arrive. An
+    /// engine may request a shorter timeout, but not a longer one. Default none: a fetch goes on while it is faster than
+    /// computing, and ends when no block has arrived for 2s. For the Redis port, the default is 2s.
+    #[serde(default, with = "duration::optional")]
+    pub fetch_deadline: Option<Duration>,
     /// Timeout for looking up in the directory which nodes hold a block, after which nothing is fetched. Default 100ms.
     /// It is part of the time for the fetch.
     #[serde(default = "default_lookup_deadline", with = "duration")]
@@ -157,17 +160,26 @@ pub struct DiskConfig {
     /// its file system has no direct I/O (as tmpfs has none), blocks go through the page cache and take memory twice.
     pub path: Folders,
     /// Disk space for the tier, of all drives together, all of which it takes as it fills. Each drive gets an equal part,
-    /// at least 16MiB. No default. If a file system has less space, the tier stays smaller there. The size may be changed
+    /// at least 16MiB. No default. Larger drives take over what smaller ones have no room for. The size may be changed
     /// later: the newest blocks are kept, as many as fit. A drive loses all its blocks if its part grows beyond 16 times
     /// the first one (and 16GiB), or shrinks below a 64th of it.
     pub size: ByteSize,
     /// Rule for which blocks are written to a disk that is full; while it has unused space, it takes all that leave host
-    /// memory. `seen_twice`: only blocks that were requested again after they were stored, that were stored again after
-    /// they had been evicted, or that are leased. `all`: also blocks that were never requested again. If blocks are
-    /// stored faster than the disk can write them, some are evicted unwritten, which `weft_node_demotions_total` counts
-    /// as `missed`. Default `seen_twice`, which wears flash less.
+    /// memory. `likeliest`: all while more than half of `write_budget` is left, and then the kind that is measured to come
+    /// back. `seen_twice`: only blocks that were requested or stored again, or that are leased. `all`: every block. If blocks
+    /// are stored faster than the disk can write them, some are evicted unwritten, which `weft_node_demotions_total` counts
+    /// as `missed`. Default `likeliest`.
     #[serde(default)]
-    pub admission: DiskAdmission,
+    pub admission: AdmissionRule,
+    /// Bytes that may be written in a day, to all drives together: their capacity times the drive writes per day (DWPD) for
+    /// which they are rated. Up to a day's budget is saved for later. Pinned and retained blocks are written in any case.
+    /// Default: the size of the drives' file systems, which is 1 DWPD; no limit with `admission = "all"`, or on tmpfs.
+    #[serde(default)]
+    pub write_budget: Option<ByteSize>,
+    /// Number of drives over which a long prompt is spread. It is read from these at once, and cut short if one is lost.
+    /// Default 2.
+    #[serde(default = "default_drives_per_prompt")]
+    pub drives_per_prompt: NonZero<usize>,
     /// Most memory for the tier's index, which takes 64 bytes for each block; at least 1MiB. When it is full, the oldest
     /// blocks make room, also at a start. Default: a 4,096th of `size`, which is enough for blocks of 256KiB, and more
     /// for a disk below 1TiB; less if the node's memory limit does not leave that much.
@@ -187,17 +199,6 @@ pub struct AtRestConfig {
     /// `key_file`. Default none. It has to end within 30 s.
     #[serde(default)]
     pub key_command: Vec<String>,
-}
-
-/// Rule for which blocks are written to disk, or to object storage.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum DiskAdmission {
-    /// Blocks that were requested or stored again, or are leased.
-    #[default]
-    SeenTwice,
-    /// Every block.
-    All,
 }
 
 /// An engine that publishes events about the blocks in its device memory.
@@ -292,8 +293,8 @@ fn default_state_dir() -> PathBuf {
     "/var/lib/weft/node".into()
 }
 
-fn default_fetch_deadline() -> Duration {
-    Duration::from_secs(2)
+fn default_drives_per_prompt() -> NonZero<usize> {
+    NonZero::<usize>::MIN.saturating_add(1)
 }
 
 fn default_lookup_deadline() -> Duration {
@@ -320,7 +321,14 @@ impl DiskConfig {
     /// A tier in these folders, with every default.
     #[must_use]
     pub fn new(path: impl Into<Folders>, size: ByteSize) -> Self {
-        Self { path: path.into(), size, admission: DiskAdmission::default(), index_memory: None }
+        Self {
+            path: path.into(),
+            size,
+            admission: AdmissionRule::default(),
+            write_budget: None,
+            drives_per_prompt: default_drives_per_prompt(),
+            index_memory: None,
+        }
     }
 }
 
@@ -359,7 +367,7 @@ impl Config {
             identity: None,
             engines: Vec::new(),
             labels: BTreeMap::new(),
-            fetch_deadline: default_fetch_deadline(),
+            fetch_deadline: None,
             lookup_deadline: default_lookup_deadline(),
             anti_entropy: default_anti_entropy(),
             breaker_pause: default_breaker_pause(),

@@ -107,7 +107,7 @@ impl Descriptions {
             let arenas = tiers.arenas.all();
             let disk = tiers.disk_tier();
             let locate = |block: &_| InTiers {
-                host: arenas.iter().any(|arena| arena.tier().contains(block)),
+                host: arenas.iter().any(|arena| arena.tier().lists(block)),
                 disk: disk.as_ref().is_some_and(|disk| disk.contains(block)),
             };
             for table in tables.values() {

@@ -9,10 +9,11 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use weft_metadata_client::{Lead, LocateRequest, MetadataClient, MetadataError};
-use weft_transport::{Fabric, Target};
-use weft_types::{BlockHash, HolderGrant, HolderKey, Incarnation, IndexKey, NodeId, Role, Tier};
+use weft_transport::{CallError, Fabric, Target};
+use weft_types::{BlockHash, HolderGrant, HolderKey, Incarnation, IndexKey, NodeId, NodeSpec, Role, Tier};
 
 use crate::holds::{Holds, HoldsRequest, Presence};
+use crate::recall::{Prepare, PrepareRequest, Prepared};
 
 /// A peer that holds leading blocks of a prefix in its host tier, on disk, or in both.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,6 +83,16 @@ pub(crate) trait Directory: fmt::Debug + Send + Sync {
         Box::pin(std::future::ready(None))
     }
 
+    /// A peer that a lookup has named, to ask it.
+    fn lead(&self, _: &NodeId) -> Option<Lead> {
+        None
+    }
+
+    /// Tells a peer of a fetch. `None`: it did not answer.
+    fn prepare<'a>(&'a self, _: &'a NodeId, _: &'a PrepareRequest, _: Duration) -> BoxFuture<'a, Option<Prepared>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// For each of these blocks, whether any peer lists it.
     fn held<'a>(
         &'a self,
@@ -101,6 +112,7 @@ pub(crate) struct MetadataDirectory {
     control: Fabric,
     me: NodeId,
     addresses: Mutex<Arc<Addresses>>,
+    leads: Mutex<BTreeMap<NodeId, Lead>>,
 }
 
 type Addresses = BTreeMap<NodeId, (Incarnation, SocketAddr)>;
@@ -111,7 +123,16 @@ type FoundBlocks = (NodeId, Tier, Incarnation, u32);
 impl MetadataDirectory {
     /// Looks blocks up in `metadata` on behalf of the node `me`.
     pub(crate) fn new(metadata: MetadataClient, control: Fabric, me: NodeId) -> Self {
-        Self { metadata, control, me, addresses: Mutex::default() }
+        Self { metadata, control, me, addresses: Mutex::default(), leads: Mutex::default() }
+    }
+
+    async fn read_roster(&self, deadline: Duration) -> Result<Arc<Addresses>, MetadataError> {
+        let nodes = self.metadata.roster(deadline).await?.nodes;
+        let lead = |spec: &NodeSpec| Lead { node: spec.id.clone(), fabric: spec.fabric, bulk: spec.bulk };
+        *self.leads.lock() = nodes.iter().map(|(node, spec)| (node.clone(), lead(spec))).collect();
+        let addresses = Arc::new(nodes.into_iter().map(|(node, spec)| (node, (spec.incarnation, spec.bulk))).collect());
+        *self.addresses.lock() = Arc::clone(&addresses);
+        Ok(addresses)
     }
 
     /// The peers among the holders of a lookup.
@@ -134,10 +155,7 @@ impl MetadataDirectory {
         }
         let mut addresses = Arc::clone(&self.addresses.lock());
         if found.iter().any(|(node, _, incarnation, _)| address(&addresses, node, *incarnation).is_none()) {
-            let roster = self.metadata.roster(deadline).await?;
-            let nodes = roster.nodes.into_iter().map(|(node, spec)| (node, (spec.incarnation, spec.bulk)));
-            addresses = Arc::new(nodes.collect());
-            *self.addresses.lock() = Arc::clone(&addresses);
+            addresses = self.read_roster(deadline).await?;
         }
         Ok(by_node(found, &addresses))
     }
@@ -163,6 +181,30 @@ fn address(addresses: &Addresses, node: &NodeId, incarnation: Incarnation) -> Op
 }
 
 impl Directory for MetadataDirectory {
+    fn lead(&self, node: &NodeId) -> Option<Lead> {
+        self.leads.lock().get(node).cloned()
+    }
+
+    fn prepare<'a>(
+        &'a self,
+        node: &'a NodeId,
+        request: &'a PrepareRequest,
+        deadline: Duration,
+    ) -> BoxFuture<'a, Option<Prepared>> {
+        Box::pin(async move {
+            if self.lead(node).is_none() {
+                self.read_roster(deadline).await.ok()?;
+            }
+            let target = Target { addr: self.lead(node)?.fabric, role: Role::Node, name: Some(node.name().clone()) };
+            let answer = self.control.call::<Prepare>(&target, request, deadline).await;
+            // It may have moved. One of an earlier release only refuses.
+            if answer.as_ref().is_err_and(|error| !matches!(error, CallError::Refused { .. })) {
+                self.leads.lock().remove(node);
+            }
+            answer.ok()
+        })
+    }
+
     fn holders<'a>(
         &'a self,
         prefix: &'a [IndexKey],

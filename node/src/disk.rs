@@ -1,7 +1,7 @@
 //! The disk tier of a node: a store on each drive, opened in the background, written by one thread, read by several.
 //!
 //! ```text
-//!   arenas ── used, leased, or about to be evicted ─► the Demoter (a thread) whose turn it is ── admission ─► its Drive
+//!   arenas ── used, leased, or about to be evicted ─► Intake ─► Backlog of a Drive ─► its Demoter (a thread)
 //!   a load that misses host memory ─► Reads (a queue) of the block's Drive ─► readers (threads) ── into a slot ─► arena
 //! ```
 //!
@@ -16,37 +16,49 @@
 //! - until the drives are open, the tier is reported as empty, and the node serves with those that are;
 //! - a node that is drained saves the blocks whose memory ends with it, within the time that its end has.
 
+mod backlog;
 mod demote;
 mod drive;
+mod intake;
+mod mounts;
 mod open_drives;
+mod parts;
 mod reads;
+mod record;
 mod save;
+mod speed;
 mod start;
 #[cfg(test)]
 mod tests;
 mod wakeup;
+mod wear;
 mod withdrawal;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use weft_service::log_limit::OnceAMinute;
-use weft_store::disk::{DiskHeld, DiskStats, DiskTier};
+use weft_store::disk::{DiskHeld, DiskStats, DiskTier, DriveView};
 use weft_store::{Arena, LeasedKeys, TierChange};
 use weft_types::{BlockHash, ByteSize};
 
+use self::backlog::Backlog;
 pub(crate) use self::demote::Demotes;
 pub(crate) use self::drive::{Drive, Phase};
+pub(crate) use self::intake::Intake;
+use self::intake::PeerDrives;
 pub(crate) use self::open_drives::OpenDrives;
+pub use self::record::DriveRecord;
 use self::save::Ending;
 pub use self::start::DiskFault;
 pub(crate) use self::start::{Owners, check, memory, start};
 pub(crate) use self::wakeup::Wakeup;
+use self::wear::Wear;
 use self::withdrawal::Withdrawal;
 
 /// How often to check whether a device hangs: every second. A thread that waits for it cannot report that.
@@ -57,6 +69,9 @@ pub(crate) struct Disk {
     capacity: ByteSize,
     drives: Vec<Drive>,
     wakeup: Arc<Wakeup>,
+    backlog: Backlog,
+    pub(crate) wear: Wear,
+    peer_drives: OnceLock<PeerDrives>,
     /// Blocks that are being written. While this is locked, no drive begins to write a block that another has dropped.
     writing: Mutex<HashSet<BlockHash>>,
     /// Locked for writing while a drive that was opened is compared with the others: no block is claimed meanwhile.
@@ -79,9 +94,18 @@ struct Claim<'a> {
 }
 
 impl Disk {
-    fn new(capacity: ByteSize, drives: Vec<Drive>, wakeup: Arc<Wakeup>, changed: Arc<dyn Fn() + Send + Sync>) -> Self {
+    fn new(
+        capacity: ByteSize,
+        wear: Wear,
+        drives: Vec<Drive>,
+        wakeup: Arc<Wakeup>,
+        changed: Arc<dyn Fn() + Send + Sync>,
+    ) -> Self {
         Self {
             capacity,
+            backlog: Backlog::new(drives.len()),
+            wear,
+            peer_drives: OnceLock::new(),
             drives,
             wakeup,
             writing: Mutex::default(),
@@ -138,6 +162,35 @@ impl Disk {
         self.drives.iter().any(Drive::takes_offers)
     }
 
+    /// Sets how the writers find out what the drives of peers have.
+    pub(crate) fn ask_peers_by(&self, ask: PeerDrives) {
+        self.peer_drives.get_or_init(|| ask);
+    }
+
+    /// For each drive that is slow, how many times as long it takes as the others; else 1.
+    pub(crate) fn slowdowns(&self) -> Vec<f64> {
+        let reads = speed::slowdowns(self.drives.iter().map(|drive| &drive.read_speed));
+        let writes = speed::slowdowns(self.drives.iter().map(|drive| &drive.write_speed));
+        reads.into_iter().zip(writes).map(|(read, write)| read.max(write)).collect()
+    }
+
+    /// The drives that can be given blocks now.
+    fn views(&self) -> Vec<Option<DriveView>> {
+        let view = |((number, drive), slowdown): ((usize, &Drive), f64)| {
+            drive.is_writing().then(|| DriveView {
+                weight: drive.part.bytes as f64 / slowdown,
+                has_unused_room: slowdown <= 1.0 && drive.has_unused_room.load(Ordering::Relaxed),
+                lag_seconds: self.backlog.lag(number).as_secs(),
+            })
+        };
+        self.drives.iter().enumerate().zip(self.slowdowns()).map(view).collect()
+    }
+
+    /// The number of the drive that has a block.
+    pub(crate) fn drive_of(&self, block: &BlockHash) -> Option<usize> {
+        self.drives.iter().position(|drive| drive.tier().is_some_and(|tier| tier.contains(block)))
+    }
+
     /// Totals of the drives that are in use.
     pub(crate) fn held(&self) -> DiskHeld {
         self.tier().map(|tier| tier.held()).unwrap_or_default()
@@ -157,10 +210,11 @@ impl Disk {
     pub(crate) fn read(
         &self,
         block: &BlockHash,
+        bytes: u64,
         job: impl FnOnce(&DiskTier) -> bool + Send + 'static,
     ) -> Option<usize> {
-        let drive = self.drives.iter().position(|drive| drive.tier().is_some_and(|tier| tier.contains(block)))?;
-        self.drives[drive].reads.submit(Box::new(job)).then_some(drive)
+        let drive = self.drive_of(block)?;
+        self.drives[drive].reads.submit(reads::Job { bytes, run: Box::new(job) }).then_some(drive)
     }
 
     /// Changes since this was last called; `None` if there were too many to keep: then [`Disk::cut`] has to be called.
@@ -271,6 +325,7 @@ impl Disk {
     }
 
     fn set_aside(&self, drive: usize, stats: DiskStats) {
+        self.wear.remove(drive);
         let drive = &self.drives[drive];
         let writing = self.writing.lock();
         if let (Some(tier), Some(withdrawal)) = (drive.tier(), &mut *self.withdrawal.lock()) {
@@ -294,6 +349,9 @@ impl Disk {
             sleep(WATCH_EVERY).await;
             if let Some(tier) = drive.tier() {
                 drive.reads.note_written(tier.stats().written_bytes);
+            }
+            if !self.drives.iter().any(|drive| drive.tier().is_some() && !drive.reads.write_hangs()) {
+                self.backlog.clear();
             }
             let hangs = drive.phase() == Phase::Hangs;
             if hangs && !hung {

@@ -194,7 +194,9 @@ impl Drainer {
 
     /// Blocks of an arena that no other node holds, most valuable first.
     async fn last_copies(&self, arena: &weft_store::Arena, until: Instant) -> Result<Vec<BlockHash>, MetadataError> {
-        let mut candidates = arena.tier().by_worth();
+        let mut candidates = arena.tier().on_devices();
+        candidates.extend(arena.tier().by_worth());
+        candidates.sort_by_key(|candidate| (!candidate.leased, !candidate.used));
         if let Some(disk) = self.tiers.disk_tier() {
             // The sort is stable: within both groups, blocks stay ordered by value.
             candidates.sort_by_cached_key(|candidate| disk.contains(&candidate.block));

@@ -1,9 +1,9 @@
-//! Loading: fetches the blocks of a prefix that host memory lacks from the disk tier, from peers, or from the object
-//! store.
+//! Loading: fetches the blocks of a prefix that host memory lacks from the host's devices, from the disk tier, from
+//! peers, or from the object store.
 //!
 //! ```text
 //!   pin the leading run ─► begin flights for the rest ─► wait for the next block ─► pin what landed ─► whole?
-//!                           ▲  1. from disk                                                             │ no
+//!                           ▲  1. from devices, and from disk                                           │ no
 //!                           │  2. from peers, what is not on disk                                       │
 //!                           │  3. from the object store, if no flight has the next block                │
 //!                           └───────────────────────────────────────────────────────────────────────────┘
@@ -15,17 +15,20 @@
 //! - a fetch never evicts pinned blocks, and so never the run that it continues;
 //! - nothing is fetched that is expected to take longer than computing it, if the engine says how fast it computes.
 //!   Probes are the exception: a few blocks a second, which no load waits for, show whether a source is still too slow;
-//! - at its deadline, or once it has fallen too far behind an engine that computes, a load gets what has arrived, and
-//!   the rest is a miss. Loading and computing together therefore take at most a quarter longer than computing
-//!   everything. A flight continues until the deadline of the load that began it.
+//! - once it [gives up](patience), a load gets what has arrived, and the rest is a miss. Loading and computing together
+//!   therefore take at most a quarter longer than computing everything. Its flights end with it, but no sooner than a stalled
+//!   load would.
 
 mod arbiter;
 mod flights;
 mod leads;
 mod offered;
 mod pace;
+mod patience;
+mod peer_drives;
 mod peers;
 mod promote;
+mod recalled;
 mod retrieve;
 mod shares;
 mod sink;
@@ -33,7 +36,7 @@ mod streams;
 mod usable;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -45,9 +48,10 @@ use weft_store::{Arena, PinnedBlock};
 use weft_transport::Carrier;
 use weft_types::{BlockHash, NodeId, Owner};
 
-use self::arbiter::Race;
-use self::flights::{Flights, Shared};
+use self::flights::{Flights, OwnFlights, Shared};
 use self::pace::Pace;
+use self::patience::Patience;
+pub(crate) use self::patience::{FetchTimeouts, Limits};
 use self::peers::Peers;
 use self::shares::SHARE_BYTES;
 use self::streams::{Clues, Landing, SILENCE_MAX};
@@ -57,6 +61,7 @@ use crate::gather::Gather;
 use crate::inspect::FlightInspected;
 use crate::metrics::Metrics;
 use crate::object::Objects;
+use crate::recall::PrepareRequest;
 
 /// Most blocks in one flight: 512, a prefix of 32,768 tokens in blocks of 64. Further flights fetch the rest of a
 /// longer one.
@@ -69,43 +74,18 @@ const FLIGHTS_MAX: usize = 64;
 /// Places in which a load has already looked for a block. It looks in each only once.
 #[derive(Clone, Copy, Debug, Default)]
 struct Asked {
+    devices: bool,
     disk: bool,
     peers: bool,
     objects: bool,
-}
-
-/// Timeouts of fetching.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FetchTimeouts {
-    /// Longest fetch, even if the engine allows more.
-    pub(crate) fetch: Duration,
-    /// Longest lookup in the directory.
-    pub(crate) lookup: Duration,
-    /// First pause after a failure of a peer or of the directory.
-    pub(crate) pause: Duration,
-}
-
-/// Time limits of a load.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
-    /// When the load ends, with the blocks that have arrived by then.
-    pub(crate) deadline: Instant,
-    /// Time that the engine takes to compute a block; `None` if it does not say, or if the load is not for an engine.
-    pub(crate) computing: Option<Duration>,
-}
-
-impl Limits {
-    /// Only a deadline.
-    pub(crate) const fn by(deadline: Instant) -> Self {
-        Self { deadline, computing: None }
-    }
 }
 
 /// Fetches blocks into host memory. Shared by all sessions.
 #[derive(Debug)]
 pub(crate) struct Fetcher {
     disk: Option<Arc<Disk>>,
-    disk_pace: Arc<Mutex<Pace>>,
+    /// By the drive at which a read begins.
+    disk_paces: Vec<Arc<Mutex<Pace>>>,
     objects: Option<Arc<Objects>>,
     objects_pace: Arc<Mutex<Pace>>,
     /// `None` if the node works alone, without metadata.
@@ -161,8 +141,8 @@ impl Fetcher {
             pace: Mutex::default(),
         });
         Arc::new(Self {
+            disk_paces: disk.iter().flat_map(|disk| disk.drives()).map(|_| Arc::default()).collect(),
             disk,
-            disk_pace: Arc::default(),
             objects,
             objects_pace: Arc::default(),
             remote,
@@ -174,6 +154,11 @@ impl Fetcher {
             metrics,
             tasks,
         })
+    }
+
+    /// Whether it has a disk, a bucket or peers.
+    pub(crate) fn has_sources(&self) -> bool {
+        self.disk.is_some() || self.objects.is_some() || self.remote.is_some()
     }
 
     /// Extends a pinned `run` until the prefix is complete, the next block is not available, or the deadline has
@@ -199,7 +184,7 @@ impl Fetcher {
         run: &mut Vec<(PinnedBlock, Source)>,
         limits: Limits,
     ) {
-        let clues = Clues { trail: leads::trail(&[], before), ..Clues::default() };
+        let clues = Clues { trail: leads::trail(&[], before), front: recalled::keys(before), ..Clues::default() };
         self.extend_by(arena, owner, rest, run, limits, clues).await;
     }
 
@@ -224,38 +209,37 @@ impl Fetcher {
         prefix: &[BlockHash],
         run: &mut Vec<(PinnedBlock, Source)>,
         limits: Limits,
-        Clues { mut hinted, trail }: Clues,
+        Clues { mut hinted, trail, mut front }: Clues,
     ) {
         let missing = u32::try_from(prefix.len() - run.len()).unwrap_or(u32::MAX);
         let begun = Instant::now();
-        // By then, the engine would have computed all of it.
-        let computed = limits.computing.map_or(self.timeouts.fetch, |each| each.saturating_mul(missing));
-        let deadline = limits.deadline.min(begun + computed.min(self.timeouts.fetch));
-        let mut race = limits.computing.map(|each| Race::new(each, run.len(), missing, begun));
-        let limits = Limits { deadline, ..limits };
+        let limits = limits.for_blocks(missing, &self.timeouts, begun);
+        let mut patience = Patience::new(&limits, run.len(), missing, begun);
+        let mut own = OwnFlights::lasting_until(begun + limits.stall);
+        front.extend(recalled::keys(&prefix[..run.len()]));
+        front.drain(..front.len().saturating_sub(PrepareRequest::BLOCKS_MAX));
         let mut asked = vec![Asked::default(); prefix.len()];
-        while run.len() < prefix.len() && Instant::now() < deadline {
+        while run.len() < prefix.len() && Instant::now() < limits.deadline {
             let next = run.len();
             let ahead = next..horizon(next).min(prefix.len());
             let rest = &prefix[ahead.clone()];
             let asked_ahead = &mut asked[ahead];
-            self.read_from_disk(arena, owner, rest, asked_ahead, limits);
+            self.recall_from_devices(arena, rest, asked_ahead);
+            own.add(self.read_from_disk(arena, owner, rest, asked_ahead, limits));
             // The flight that fetches the next block may give it up while peers are asked for others. Waiting for
             // `before` then returns at once, and the loop looks for the block again.
             let before = self.flights.of(&prefix[next]);
-            let clues = (&prefix[..next], Clues { hinted: std::mem::take(&mut hinted), trail: trail.clone() });
-            self.fetch_from_peers(arena, owner, rest, asked_ahead, limits, clues);
+            let clues =
+                Clues { hinted: std::mem::take(&mut hinted), trail: trail.clone(), front: std::mem::take(&mut front) };
+            own.add(self.fetch_from_peers(arena, owner, rest, asked_ahead, limits, (&prefix[..next], clues)));
             let flight = self.flights.of(&prefix[next]).or(before).or_else(|| {
-                self.read_from_objects(arena, owner, rest, asked_ahead, limits);
+                own.add(self.read_from_objects(arena, owner, rest, asked_ahead, limits));
                 self.flights.of(&prefix[next])
             });
             // Held until the landed blocks are pinned here: they are unpinned when the last reference to the flight is
             // dropped.
             let flight = flight.filter(|flight| self.may_land(flight, &prefix[next]));
-            let mut give_up_at = |here| match &mut race {
-                Some(race) => race.ends(here, Instant::now()).min(deadline),
-                None => deadline,
-            };
+            let mut give_up_at = |here| patience.ends(here, Instant::now());
             let until = give_up_at(next);
             // Blocks after the next one may arrive before it, and count as progress: they are counted when time is up.
             let recheck = || give_up_at(next + count_here(arena, rest));
@@ -311,21 +295,15 @@ impl Fetcher {
         rest: &[BlockHash],
         asked: &mut [Asked],
         limits: Limits,
-        (before, Clues { hinted, trail }): (&[BlockHash], Clues),
-    ) {
-        if self.remote.is_none() {
-            return;
-        }
+        (before, Clues { hinted, trail, front }): (&[BlockHash], Clues),
+    ) -> Option<Weak<Shared>> {
+        self.remote.as_ref()?;
         let wanted = absent(arena, rest, |at| !asked[at].peers);
-        if wanted.is_empty() {
-            return;
-        }
-        let Some((flight, claimed)) = self.flights.claim(Source::Peer, rest, &wanted, FLIGHT_BLOCKS_MAX) else {
-            return;
-        };
+        let (flight, claimed) = self.flights.claim(Source::Peer, rest, &wanted, FLIGHT_BLOCKS_MAX)?;
+        let begun = flight.downgrade();
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             self.metrics.fetch_failures.busy.inc();
-            return;
+            return None;
         };
         // After hinted peers, the directory may still name others that have the missing blocks.
         if hinted.is_empty() {
@@ -339,7 +317,7 @@ impl Fetcher {
         let fetcher = Arc::clone(self);
         let arena = Arc::clone(arena);
         let span = rest[first..=last].to_vec();
-        let clues = Clues { hinted, trail: leads::trail(&leads::trail(&trail, before), &rest[..first]) };
+        let clues = Clues { hinted, front, trail: leads::trail(&leads::trail(&trail, before), &rest[..first]) };
         let wanted = claimed.into_iter().map(|at| at - first).collect();
         self.tasks.spawn(async move {
             let _permit = permit;
@@ -348,6 +326,7 @@ impl Fetcher {
                 fetcher.run_flight(remote, landing, &span, wanted, limits.computing, clues).await;
             }
         });
+        Some(begun)
     }
 }
 

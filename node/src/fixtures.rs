@@ -3,10 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prometheus::Registry;
+use tokio_util::task::TaskTracker;
 use weft_store::{Arena, MemoryBudget};
 use weft_types::{BlockHash, ByteSize, Checksum, Contract, ModelKey, Owner};
 
 use crate::arenas::{ArenaError, ArenaLease, Arenas};
+use crate::fetch::{FetchTimeouts, Fetcher};
+use crate::metrics::Metrics;
 
 /// Two datagrams and a few bytes.
 pub(crate) const BLOCK_BYTES: u64 = 20_001;
@@ -74,4 +78,12 @@ pub(crate) fn store(arena: &Arc<Arena>, blocks: &[BlockHash]) {
         slot.write_at(0, &bytes).unwrap();
         drop(slot.commit(Checksum::of(&bytes)));
     }
+}
+
+/// Timeouts that no test reaches.
+pub(crate) const TIMEOUTS: FetchTimeouts = FetchTimeouts { fetch: LONG, stall: LONG, lookup: LONG, pause: LONG };
+
+/// A fetcher without sources.
+pub(crate) fn fetcher() -> Arc<Fetcher> {
+    Fetcher::new(None, None, None, TIMEOUTS, Metrics::register(&Registry::new()), TaskTracker::new())
 }

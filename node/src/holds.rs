@@ -61,7 +61,7 @@ pub(crate) fn holds(tiers: &Tiers, request: &HoldsRequest) -> Result<HoldsRespon
     let arenas = tiers.arenas.all();
     let disk = tiers.disk.as_ref().and_then(|disk| disk.readable());
     let presence = |block| Presence {
-        host: arenas.iter().any(|arena| arena.tier().contains(block)),
+        host: arenas.iter().any(|arena| arena.tier().lists(block)),
         disk: disk.as_ref().is_some_and(|disk| disk.contains(block)),
     };
     Ok(HoldsResponse { blocks: request.blocks.iter().map(presence).collect() })

@@ -132,8 +132,8 @@ fn read_age<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::E
     }
 }
 
-/// Collects the state. `fetcher` is `None` if there is no source to fetch blocks from.
-pub(crate) fn inspect(tiers: &Tiers, fetcher: Option<&Arc<Fetcher>>) -> InspectResponse {
+/// Collects the state.
+pub(crate) fn inspect(tiers: &Tiers, fetcher: &Fetcher) -> InspectResponse {
     let disk = tiers.disk.as_ref().map(|disk| {
         let (stats, _) = disk.stats().unwrap_or_default();
         DiskInspected {
@@ -150,7 +150,7 @@ pub(crate) fn inspect(tiers: &Tiers, fetcher: Option<&Arc<Fetcher>>) -> InspectR
         memory_left_bytes: tiers.arenas.budget().left().bytes(),
         disk,
         object: object(tiers),
-        flights: fetcher.map(|fetcher| fetcher.flights()).unwrap_or_default(),
+        flights: fetcher.flights(),
     }
 }
 
@@ -227,7 +227,7 @@ mod tests {
         let contract = contract(4096);
         let _lease = arenas.attach(&contract, &[]).unwrap();
         let tiers = Tiers { arenas, disk: None, objects: None };
-        let mut found = inspect(&tiers, None);
+        let mut found = inspect(&tiers, &crate::fixtures::fetcher());
         found.flights.push(FlightInspected { source: "peer".to_owned(), blocks: 3, age: Duration::from_millis(1500) });
         let json = to_value(&found).unwrap();
         assert_eq!(json["regions"][0]["contract"], contract.id().to_string());

@@ -49,7 +49,7 @@ pub(crate) fn promised(arenas: &Arenas) -> PromisedBlocks {
 /// Counts the leading blocks that are in memory, without using them.
 pub(crate) fn stored(arenas: &Arenas, request: &StoredRequest) -> StoredResponse {
     let arena = arenas.all().into_iter().find(|arena| arena.contract().id() == request.contract);
-    let is_there = |block: &&_| arena.as_ref().is_some_and(|arena| arena.tier().contains(block));
+    let is_there = |block: &&_| arena.as_ref().is_some_and(|arena| arena.tier().lists(block));
     StoredResponse(u32::try_from(request.blocks.iter().take_while(is_there).count()).unwrap_or(u32::MAX))
 }
 

@@ -2,11 +2,14 @@
 //!
 //! A tier that is full is not listed: that is its normal state.
 
-use serde::{Deserialize, Serialize};
-use weft_store::disk::Shortage;
-use weft_types::{control_message, methods};
+use std::sync::Arc;
 
-use crate::disk::Phase;
+use serde::{Deserialize, Serialize};
+use weft_store::Arena;
+use weft_store::disk::{Shortage, Supply};
+use weft_types::{ByteSize, control_message, methods};
+
+use crate::disk::{Disk, Drive, Phase};
 use crate::object::BucketLimit;
 use crate::tiers::Tiers;
 
@@ -23,7 +26,7 @@ pub struct Shortfalls {
     pub all: Vec<Shortfall>,
 }
 
-/// A limit that is reached, or a drive that is not in use.
+/// A limit that is reached, a drive that is slow or not in use, or too little memory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Shortfall {
     /// What is the case.
@@ -64,7 +67,7 @@ impl Limit {
             Self::Disk(Shortage::Space) => [
                 "disk_space",
                 "the file system is full before `disk.size` is reached",
-                "free space there, or lower `disk.size`, of which each drive gets an equal part",
+                "free space there, or lower `disk.size`",
             ],
             Self::Disk(Shortage::Files) => [
                 "open_files",
@@ -99,7 +102,9 @@ impl Limit {
 pub(crate) fn reached(tiers: &Tiers) -> Vec<(Limit, String)> {
     let mut reached = Vec::new();
     for drive in tiers.disk.iter().flat_map(|disk| disk.drives()) {
-        if let Some(shortage) = drive.tier().and_then(|tier| tier.shortage()) {
+        if let Some(shortage) = drive.tier().and_then(|tier| tier.shortage())
+            && !(shortage == Shortage::Space && drive.part.fills_drive)
+        {
             reached.push((Limit::Disk(shortage), drive.path().display().to_string()));
         }
     }
@@ -109,19 +114,16 @@ pub(crate) fn reached(tiers: &Tiers) -> Vec<(Limit, String)> {
     reached
 }
 
-/// The drives that are not in use, and the limits that are reached.
+/// All shortfalls.
 pub(crate) fn shortfalls(tiers: &Tiers) -> Shortfalls {
     let mut all = Vec::new();
-    for drive in tiers.disk.iter().flat_map(|disk| disk.drives()) {
-        let (seen, remedy) = match drive.phase() {
-            Phase::Aside => {
-                ("the drive has failed", "see the node's log, repair or replace the drive, and restart the node")
-            }
-            Phase::Hangs => ("the drive does not answer", "check the device and the kernel's log"),
-            Phase::Opening | Phase::Open | Phase::Closed => continue,
-        };
-        all.push(Shortfall { seen: format!("{}: {seen}", drive.path().display()), remedy: remedy.to_owned() });
+    if let Some(disk) = &tiers.disk {
+        all.extend(
+            disk.drives().iter().zip(disk.slowdowns()).filter_map(|(drive, slowdown)| of_drive(drive, slowdown)),
+        );
+        all.extend(of_budget(disk));
     }
+    all.extend(of_memory(&tiers.arenas.all()));
     for (limit, place) in reached(tiers) {
         let [_, seen, remedy] = limit.words();
         all.push(Shortfall { seen: format!("{place}: {seen}"), remedy: remedy.to_owned() });
@@ -140,4 +142,65 @@ mod tests {
         let one = Shortfall { seen: "s".to_owned(), remedy: "r".to_owned() };
         assert_eq!(encode(&Shortfalls { all: vec![one] }), [1, 1, b's', 1, b'r']);
     }
+}
+
+fn of_drive(drive: &Drive, slowdown: f64) -> Option<Shortfall> {
+    let slower =
+        format!("the drive is slow: it takes {slowdown:.0} times as long as the others, and gets fewer blocks");
+    let (seen, remedy) = match drive.phase() {
+        Phase::Aside if drive.part.is_unmounted => ("the drive is not mounted", "mount it, and restart the node"),
+        Phase::Aside => {
+            ("the drive has failed", "see the node's log, repair or replace the drive, and restart the node")
+        }
+        Phase::Hangs => ("the drive does not answer", "check the device and the kernel's log"),
+        Phase::Open if slowdown > 1.0 => {
+            (&*slower, "check its health, its temperature and what else uses it, or replace it")
+        }
+        Phase::Open if drive.is_slower_than_engines() => (
+            "the drive is slow: engines compute blocks sooner than it reads them",
+            "check what else uses it, or add drives and raise `disk.drives_per_prompt`",
+        ),
+        Phase::Opening | Phase::Open | Phase::Closed => return None,
+    };
+    Some(Shortfall { seen: format!("{}: {seen}", drive.path().display()), remedy: remedy.to_owned() })
+}
+
+fn of_budget(disk: &Disk) -> Option<Shortfall> {
+    let per_day = disk.wear.bytes_per_day().filter(|_| disk.wear.budget().supply() == Supply::Spent)?;
+    Some(Shortfall {
+        seen: format!(
+            "the drives' budget of {} a day is spent, so blocks that leave memory are lost",
+            rounded(per_day)
+        ),
+        remedy: "raise `disk.write_budget` as far as the drives are rated, or add drives or host memory".to_owned(),
+    })
+}
+
+fn of_memory(arenas: &[Arc<Arena>]) -> Option<Shortfall> {
+    let mut memory = 0;
+    let mut devices = 0;
+    for arena in arenas {
+        let blocks = arena.tier().device_capacity() as u64;
+        let geometry = arena.region().geometry();
+        devices += blocks * geometry.block_bytes;
+        memory += if blocks > 0 { u64::from(geometry.slots) * geometry.block_bytes } else { 0 };
+    }
+    (memory < devices / 2).then(|| Shortfall {
+        seen: format!(
+            "host memory adds only {} % to the KV cache of the engines' devices: {} to {}",
+            100 * memory / devices,
+            rounded(memory),
+            rounded(devices)
+        ),
+        remedy: format!(
+            "set `host_memory` (`node.hostMemory` in the chart) to {} or more, or to a share of the host's {}, such as 50%",
+            rounded(devices),
+            rounded(crate::host_share::total().bytes())
+        ),
+    })
+}
+
+/// Up to whole GiB, or to MiB if it is small.
+fn rounded(bytes: u64) -> ByteSize {
+    ByteSize::from_bytes(bytes.next_multiple_of(if bytes > 4 << 30 { 1 << 30 } else { 1 << 20 }))
 }

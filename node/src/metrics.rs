@@ -44,6 +44,8 @@ metrics! {
         stored_bytes: IntCounter("weft_node_stored_bytes_total"),
         /// Blocks that engines could not store, because they got no slot.
         refused_blocks: IntCounter("weft_node_refused_blocks_total"),
+        /// Blocks that engines were asked to write back at once, for another engine, a peer, a pin or a drain.
+        recalled_blocks: IntCounter("weft_node_recalled_blocks_total"),
         /// Slots that engines had reserved or pinned when they disconnected. They are not reused until no process maps
         /// their memory.
         quarantined_slots: IntCounter("weft_node_quarantined_slots_total"),

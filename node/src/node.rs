@@ -42,7 +42,7 @@ use crate::config::Config;
 use crate::descriptions::Descriptions;
 use crate::disk;
 use crate::events::{self, Events};
-use crate::fetch::{FetchTimeouts, Fetcher};
+use crate::fetch::{FetchTimeouts, Fetcher, Limits};
 use crate::heirs::Heirs;
 use crate::known_contracts::KnownContracts;
 use crate::metrics::{Metrics, TurnoverHistogram};
@@ -59,6 +59,9 @@ const SESSIONS_MAX: usize = 256;
 
 /// Longest time until engines have attached again after a restart: they retry every two seconds.
 const RETURN_WITHIN: Duration = Duration::from_millis(2500);
+
+/// Without a `fetch_deadline`, a fetch ends when no block has arrived for so long.
+const STALL: Duration = Duration::from_secs(2);
 
 /// A running node daemon.
 #[derive(Debug)]
@@ -152,14 +155,16 @@ impl Node {
         let fetcher = start_fetcher(&basis, &tiers, clustered.as_ref());
         let peers = clustered.as_ref().map(|clustered| clustered.heir_peers(config.name.clone()));
         let heirs = Heirs::open(&config.state_dir, Arc::clone(&contracts), tiers.clone(), peers);
-        match (&clustered, &fetcher, &fabric) {
-            (Some(clustered), Some(fetcher), _) => {
-                clustered.serve(&basis, &tiers, fetcher, &engines, (&contracts, &heirs), &draining);
+        match (&clustered, &fabric) {
+            (Some(clustered), _) => {
+                clustered.serve(&basis, &tiers, &fetcher, &engines, (&contracts, &heirs), &draining);
             }
-            (_, _, Some(fabric)) => fabric.control.serve(Routes::new()),
+            (_, Some(fabric)) => fabric.control.serve(Routes::new()),
             _ => {}
         }
-        let resp = open_resp(&basis, &tiers, fetcher.as_ref(), clustered.as_ref()).await?;
+        let resp =
+            open_resp(&basis, &tiers, Some(&fetcher).filter(|fetcher| fetcher.has_sources()), clustered.as_ref())
+                .await?;
         let is_restart = boot.incarnation > Incarnation::new(1);
         let shared = Arc::new(Shared {
             descriptions: Descriptions::start(tiers.clone(), &tasks),
@@ -282,16 +287,20 @@ struct Basis<'a> {
     tasks: &'a Tasks,
 }
 
-/// Creates the fetcher; `None` if there is no source to fetch blocks from.
-fn start_fetcher(basis: &Basis<'_>, tiers: &Tiers, clustered: Option<&Clustered>) -> Option<Arc<Fetcher>> {
+fn start_fetcher(basis: &Basis<'_>, tiers: &Tiers, clustered: Option<&Clustered>) -> Arc<Fetcher> {
     let Basis { config, metrics, tasks, .. } = *basis;
     let disk = tiers.disk.clone();
     let objects = tiers.objects.clone();
     let remote = clustered.map(Clustered::remote);
-    let timeouts =
-        FetchTimeouts { fetch: config.fetch_deadline, lookup: config.lookup_deadline, pause: config.breaker_pause };
-    let brings = remote.is_some() || disk.is_some() || objects.is_some();
-    brings.then(|| Fetcher::new(disk, objects, remote, timeouts, metrics.clone(), tasks.tracker.clone()))
+    let timeouts = FetchTimeouts {
+        fetch: config.fetch_deadline.unwrap_or(Limits::LONGEST),
+        stall: config.fetch_deadline.unwrap_or(STALL),
+        lookup: config.lookup_deadline,
+        pause: config.breaker_pause,
+    };
+    let fetcher = Fetcher::new(disk, objects, remote, timeouts, metrics.clone(), tasks.tracker.clone());
+    fetcher.advise_disk();
+    fetcher
 }
 
 /// Opens the Redis port, if one is configured. Returns its address.
@@ -307,7 +316,7 @@ async fn open_resp(
     let accounts = clustered.map(|clustered| clustered.accounts.clone());
     let tiers = tiers.clone();
     let fetcher = fetcher.cloned();
-    let patience = config.fetch_deadline;
+    let patience = config.fetch_deadline.unwrap_or(STALL);
     Ok(Some(resp::open(resp, tiers, fetcher, accounts, patience, metrics, tasks).await?))
 }
 

@@ -12,6 +12,7 @@ use weft_types::{BlockHash, Checksum};
 use crate::arenas::Arenas;
 use crate::disk::Disk;
 use crate::metrics::Metrics;
+use crate::recall::recall;
 
 /// Memory for blocks that are read from disk for peers, in MiB: 256, enough for a hundred streams. It is separate from
 /// the arenas, so that peers do not evict blocks of engines.
@@ -57,7 +58,7 @@ impl ServedBlocks {
         let mib = u32::try_from(block_bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX).min(BUFFER_MIB);
         let share = Arc::clone(&self.buffers).acquire_many_owned(mib).await.ok()?;
         let (done, read) = oneshot::channel::<Option<(PageBuffer, Checksum)>>();
-        let queued = disk.read(&block, move |tier: &DiskTier| {
+        let queued = disk.read(&block, block_bytes, move |tier: &DiskTier| {
             if done.is_closed() {
                 return false;
             }
@@ -89,17 +90,25 @@ impl BlockSource for ServedBlocks {
             return Err(BlockRefusal::WrongLayout);
         }
         let checksum = pinned.checksum();
-        let slot = pinned.slot();
         let bytes = pinned.into_bytes().map_err(|error| {
             tracing::error!(%error, peer = %peer.name, ?block, "a complete block is being written: not served");
             BlockRefusal::Gone
         })?;
-        arena.tier().note_copy(slot);
+        arena.tier().cede(&block.index_key());
         self.served(block_bytes);
         Ok(BlockBytes { bytes: Bytes::from_owner(bytes), checksum })
     }
 
-    fn load<'a>(&'a self, _peer: &'a Peer, block: &'a BlockHash, block_bytes: u64) -> Loading<'a> {
-        Box::pin(async move { self.read_from_disk(*block, block_bytes).await.ok_or(BlockRefusal::Gone) })
+    fn load<'a>(&'a self, peer: &'a Peer, block: &'a BlockHash, block_bytes: u64) -> Loading<'a> {
+        Box::pin(async move {
+            if let Some(bytes) = self.read_from_disk(*block, block_bytes).await {
+                return Ok(bytes);
+            }
+            // The peer did not have it prepared, or it has lost its slot since.
+            for arena in self.arenas.all() {
+                recall(&arena, &[block.index_key()], drop).await;
+            }
+            self.read(peer, block, block_bytes)
+        })
     }
 }

@@ -7,6 +7,7 @@
 //! - however the connection ends, its slots are accounted for. Its endpoint leaves the roster, unless the connection
 //!   ended because the node stops, or has the engine attach again.
 
+mod device;
 mod handshake;
 mod identity;
 mod load;
@@ -63,8 +64,7 @@ pub(crate) struct Shared {
     pub(crate) policy: SocketPolicy,
     pub(crate) tiers: Tiers,
     pub(crate) quarantine: Arc<Quarantine>,
-    /// `None` if there is no source to fetch blocks from.
-    pub(crate) fetcher: Option<Arc<Fetcher>>,
+    pub(crate) fetcher: Arc<Fetcher>,
     /// `None` without `metadata`.
     pub(crate) reporter: Option<ReporterHandle>,
     pub(crate) engines: Arc<AttachedEngines>,

@@ -16,9 +16,14 @@ pub(crate) struct Tiers {
 }
 
 impl Tiers {
-    /// Blocks in host memory.
+    /// Blocks in host memory, and those that are listed there because an engine backs them.
     pub(crate) fn host_blocks(&self) -> u64 {
-        self.arenas.all().iter().map(|arena| arena.tier().held().complete as u64).sum()
+        self.arenas
+            .all()
+            .iter()
+            .map(|arena| arena.tier().held())
+            .map(|held| (held.complete + held.on_device) as u64)
+            .sum()
     }
 
     /// The drives of the disk tier that are in use.

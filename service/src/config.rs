@@ -223,6 +223,30 @@ pub mod duration {
         deserializer.deserialize_str(Text)
     }
 
+    /// The same for a setting that may be missing.
+    pub mod optional {
+        use super::{Deserializer, Duration, Serializer};
+
+        /// Deserialises a duration that is there.
+        ///
+        /// # Errors
+        /// The text is not a number with a unit.
+        pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+            super::deserialize(deserializer).map(Some)
+        }
+
+        /// Serialises a duration, if there is one.
+        ///
+        /// # Errors
+        /// Those of the serialiser.
+        pub fn serialize<S: Serializer>(duration: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+            match duration {
+                Some(duration) => super::serialize(duration, serializer),
+                None => serializer.serialize_none(),
+            }
+        }
+    }
+
     struct Text;
 
     impl Visitor<'_> for Text {

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weft_node_client::{AttachConfig, IdentityReport, NodeClient};
+use weft_node_client::{AttachConfig, IdentityReport, NodeClient, Profile};
 
 /// Wait before the second attempt. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -48,12 +48,13 @@ impl Attachment {
     }
 
     /// Tries until the client is attached: as the engine, or with `rank` as one of its other ranks.
-    pub(crate) async fn establish(self: Arc<Self>, config: AttachConfig, rank: Option<u16>) {
+    pub(crate) async fn establish(self: Arc<Self>, config: AttachConfig, rank: Option<u16>, profile: Profile) {
         let mut backoff = BACKOFF_MIN;
         loop {
             match NodeClient::attach_as(config.clone(), rank, Arc::clone(&self.identity)).await {
                 Ok(client) => {
                     *self.fault.lock() = None;
+                    client.set_profile(profile);
                     // Only this task sets it.
                     drop(self.client.set(client));
                     self.report_revision();

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Handle, Runtime};
-use weft_node_client::{AttachConfig, LoadedBlock, LoadedPrefix, NodeClient};
+use weft_node_client::{AttachConfig, LoadedBlock, LoadedPrefix, NodeClient, Profile};
 use weft_types::{BlockHash, Incarnation, Owner, TenantId};
 
 use crate::attachment::Attachment;
@@ -38,6 +38,7 @@ pub(crate) struct Client {
     /// Bytes of this rank's part of a block.
     block_bytes: usize,
     owner: Owner,
+    is_writing_back: bool,
 }
 
 /// The client's runtime. Callers share it until their answer has arrived: `block_on` panics when its runtime shuts
@@ -81,7 +82,7 @@ impl From<weft_node_client::Stored> for Stored {
 #[pymethods]
 impl Client {
     #[new]
-    #[pyo3(signature = (socket, contract, *, endpoint, url, deadline=1.0, rank=None, tenant=None, identity=None))]
+    #[pyo3(signature = (socket, contract, *, endpoint, url, deadline=1.0, rank=None, tenant=None, identity=None, device_blocks=0, extend_loads=false))]
     #[expect(clippy::too_many_arguments, reason = "they are keyword arguments in Python")]
     fn new(
         socket: PathBuf,
@@ -92,6 +93,8 @@ impl Client {
         rank: Option<u16>,
         tenant: Option<&str>,
         identity: Option<&Identity>,
+        device_blocks: u32,
+        extend_loads: bool,
     ) -> PyResult<Self> {
         let block_bytes = contract.rank_bytes(rank.unwrap_or(0))?;
         let tenant: Option<TenantId> =
@@ -114,13 +117,18 @@ impl Client {
         if let Some(identity) = identity {
             attachment.identity.identify(identity.inner.clone());
         }
-        runtime.spawn(Arc::clone(&attachment).establish(config, rank));
+        runtime.spawn(Arc::clone(&attachment).establish(
+            config,
+            rank,
+            Profile { device_blocks, extends_loads: extend_loads },
+        ));
         Ok(Self {
             attachment,
             handle: runtime.handle().clone(),
             threads: Arc::new(Mutex::new(Some(Arc::new(Threads(Some(runtime)))))),
             block_bytes,
             owner: tenant.as_ref().map(Owner::by_name).unwrap_or_default(),
+            is_writing_back: false,
         })
     }
 
@@ -134,7 +142,48 @@ impl Client {
             threads: Arc::clone(&self.threads),
             block_bytes: self.block_bytes,
             owner,
+            is_writing_back: self.is_writing_back,
         }
+    }
+
+    /// The same client, whose stores are write-backs.
+    fn writing_back(&self) -> Self {
+        Self { is_writing_back: true, owner: self.owner, ..self.of([0; Owner::LEN]) }
+    }
+
+    /// Whether the node's last answer to `lookup_usable` has asked the engine to back blocks.
+    #[getter]
+    fn wants_backing(&self) -> bool {
+        self.attachment.client().is_some_and(NodeClient::wants_backing)
+    }
+
+    /// Promises to write these blocks back before the device evicts them, and when they are recalled. Never waits.
+    fn back(&self, blocks: &Bound<'_, PyAny>) -> PyResult<()> {
+        if let Some(client) = self.if_ever_attached() {
+            client.back(&hashes::from_python(blocks)?);
+        }
+        Ok(())
+    }
+
+    /// Ends that promise, whether it was kept or not. Never waits.
+    fn withdraw(&self, blocks: &Bound<'_, PyAny>) -> PyResult<()> {
+        if let Some(client) = self.if_ever_attached() {
+            client.withdraw(&hashes::from_python(blocks)?);
+        }
+        Ok(())
+    }
+
+    /// Waits at most so long for the node to recall blocks, and returns them.
+    fn recalled(&self, py: Python<'_>, seconds: f64) -> PyResult<Vec<[u8; BlockHash::LEN]>> {
+        let wait = duration(seconds)?;
+        let blocks = py.detach(|| {
+            let Some(client) = self.if_ever_attached() else {
+                std::thread::sleep(wait);
+                return Vec::new();
+            };
+            client.wait_for(async { tokio::time::timeout(wait, client.recalled()).await }).unwrap_or_default()
+        });
+        Ok(blocks.iter().map(|block| *block.as_bytes()).collect())
     }
 
     /// Whether the client is attached to a daemon.
@@ -323,8 +372,9 @@ impl Client {
     /// The client, if it has been attached and is not closed.
     pub(crate) fn if_ever_attached(&self) -> Option<AttachedClient> {
         let threads = self.threads.lock().clone()?;
-        let client = self.attachment.client()?;
-        Some(AttachedClient { client: client.of(self.owner), handle: self.handle.clone(), _threads: threads })
+        let client = self.attachment.client()?.of(self.owner);
+        let client = if self.is_writing_back { client.writing_back() } else { client };
+        Some(AttachedClient { client, handle: self.handle.clone(), _threads: threads })
     }
 
     /// Stores batch by batch, and waits for it in the calling thread.

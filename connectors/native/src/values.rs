@@ -94,7 +94,7 @@ impl ValueClient {
                 deadline,
             };
             // As a rank, so that the cluster knows no engine of this name: it serves no requests.
-            runtime.spawn(Arc::clone(&attachment).establish(config, Some(0)));
+            runtime.spawn(Arc::clone(&attachment).establish(config, Some(0), weft_node_client::Profile::default()));
             attachment
         };
         let store = Store {

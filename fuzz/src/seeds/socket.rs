@@ -1,10 +1,10 @@
 //! Messages between engines and nodes on their socket.
 
 use weft_attach::{
-    AttachmentId, Commit, CommitSlot, Counts, Describe, Described, DescribedRow, Description, Geometry, Hello,
+    AttachmentId, Back, Commit, CommitSlot, Counts, Describe, Described, DescribedRow, Description, Geometry, Hello,
     Identified, Identify, Identity, InTiers, Load, LoadAfter, Loaded, LoadedAfter, LoadedSlot, LoadedUsable, Mismatch,
-    Reserve, Reserved, ReservedBlock, Serving, SlotIndex, SlotRef, Source, ToEngine, ToNode, UnidentifiedReason,
-    Welcome,
+    Profile, Recall, Reserve, Reserved, ReservedBlock, Serving, SlotIndex, SlotRef, Source, ToEngine, ToNode,
+    UnidentifiedReason, Welcome,
 };
 use weft_types::{BlockHash, Checksum, Incarnation, Owner};
 
@@ -55,11 +55,14 @@ pub(crate) fn seeds() -> Vec<Seed> {
         ),
         to_engine(
             "loaded-after",
-            &ToEngine::LoadedAfter(LoadedAfter { hit: usable.clone(), stored: 1, has_room: true }),
+            &ToEngine::LoadedAfter(LoadedAfter { hit: usable.clone(), stored: 1, has_room: true, wants_backing: true }),
         ),
         to_engine("loaded-usable", &ToEngine::LoadedUsable(usable)),
         to_node("describe", &ToNode::Describe(Describe { scope: [3; 32], after: 9, blocks: vec![description] })),
         to_engine("described", &ToEngine::Described(Described { rows: vec![row], version: 10, is_complete: true })),
+        to_node("profile", &ToNode::Profile(Profile { device_blocks: 9, extends_loads: true })),
+        to_node("back", &ToNode::Back(Back { blocks: vec![block], owner })),
+        to_engine("recall", &ToEngine::Recall(Recall { blocks: vec![block] })),
         to_engine("welcome", &ToEngine::Welcome(welcome)),
         to_engine("reserved", &ToEngine::Reserved(reserved)),
         to_engine("loaded", &ToEngine::Loaded(loaded)),

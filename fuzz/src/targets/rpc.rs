@@ -52,6 +52,7 @@ pub(super) fn check(input: (u8, &[u8])) {
         Audit::ID => both::<Audit>(bytes),
         Revoked::ID => both::<Revoked>(bytes),
         Backup::ID => both::<Backup>(bytes),
+        weft_node::Prepare::ID => both::<weft_node::Prepare>(bytes),
         weft_node::Holds::ID => both::<weft_node::Holds>(bytes),
         AskHeir::ID => both::<AskHeir>(bytes),
         AskIdentities::ID => both::<AskIdentities>(bytes),

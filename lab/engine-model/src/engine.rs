@@ -8,6 +8,10 @@ use std::sync::Arc;
 use crate::memory::{Changes, Memory};
 use crate::speeds::{Speeds, Work};
 
+/// weft's connector writes back what so many steps would evict, but at most one in so many blocks (`write_backs.py`).
+const AHEAD_STEPS: usize = 3;
+const AHEAD_SHARE: usize = 16;
+
 /// What an engine has room for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
@@ -253,7 +257,15 @@ impl<B: Copy + Eq + Hash> Engine<B> {
 
     /// Blocks that entered and left the memory since the last call.
     pub fn take_changes(&mut self) -> Changes<B> {
+        let Limits { step_tokens, block_tokens, blocks, .. } = self.limits;
+        self.memory.look_ahead((AHEAD_STEPS * step_tokens.div_ceil(block_tokens) as usize).min(blocks / AHEAD_SHARE));
         self.memory.take_changes()
+    }
+
+    /// Whether a block is in KV memory, and has not been [leaving](Changes::leaving) since it was last used.
+    #[must_use]
+    pub fn keeps(&self, block: &B) -> bool {
+        self.memory.keeps(block)
     }
 
     /// Whether a step is under way.

@@ -33,6 +33,8 @@ pub(crate) struct Memory<B> {
 struct Slot<B> {
     block: B,
     users: u32,
+    /// It was reported as leaving since it was last used.
+    is_leaving: bool,
     /// Neighbours in the list of idle blocks.
     older: u32,
     newer: u32,
@@ -45,11 +47,13 @@ pub struct Changes<B> {
     pub stored: Vec<B>,
     /// Blocks that were evicted.
     pub removed: Vec<B>,
+    /// Blocks that a connector writes back: those that are about to be evicted, or were before it came to that.
+    pub leaving: Vec<B>,
 }
 
 impl<B> Default for Changes<B> {
     fn default() -> Self {
-        Self { stored: Vec::new(), removed: Vec::new() }
+        Self { stored: Vec::new(), removed: Vec::new(), leaving: Vec::new() }
     }
 }
 
@@ -91,6 +95,33 @@ impl<B: Copy + Eq + Hash> Memory<B> {
         self.numbers.get(block).is_some_and(|number| self.slots[*number as usize].users > 0)
     }
 
+    /// Notes as leaving what would be evicted if so many blocks were taken.
+    pub(crate) fn look_ahead(&mut self, blocks: usize) {
+        if self.changes.stored.is_empty() && self.changes.removed.is_empty() {
+            return;
+        }
+        let mut next = self.oldest;
+        for _ in self.capacity - self.numbers.len() - self.unnamed..blocks {
+            if next == NONE {
+                return;
+            }
+            self.note_leaving(next);
+            next = self.slots[next as usize].newer;
+        }
+    }
+
+    fn note_leaving(&mut self, number: u32) {
+        let slot = &mut self.slots[number as usize];
+        if !std::mem::replace(&mut slot.is_leaving, true) {
+            self.changes.leaving.push(slot.block);
+        }
+    }
+
+    /// Whether a block is in memory, and not leaving.
+    pub(crate) fn keeps(&self, block: &B) -> bool {
+        self.numbers.get(block).is_some_and(|number| !self.slots[*number as usize].is_leaving)
+    }
+
     /// What entered and left since the last call.
     pub(crate) fn take_changes(&mut self) -> Changes<B> {
         std::mem::take(&mut self.changes)
@@ -103,6 +134,7 @@ impl<B: Copy + Eq + Hash> Memory<B> {
             self.unlink(number);
         }
         self.slots[number as usize].users += 1;
+        self.slots[number as usize].is_leaving = false;
         Some(number)
     }
 
@@ -125,7 +157,7 @@ impl<B: Copy + Eq + Hash> Memory<B> {
         if let Some(number) = self.pin(&block) {
             return number;
         }
-        let slot = Slot { block, users: 1, older: NONE, newer: NONE };
+        let slot = Slot { block, users: 1, is_leaving: false, older: NONE, newer: NONE };
         let number = match self.vacant.pop() {
             Some(number) => {
                 self.slots[number as usize] = slot;
@@ -155,6 +187,7 @@ impl<B: Copy + Eq + Hash> Memory<B> {
 
     fn evict(&mut self) {
         let number = self.oldest;
+        self.note_leaving(number);
         self.unlink(number);
         let block = self.slots[number as usize].block;
         self.numbers.remove(&block);
@@ -209,7 +242,7 @@ mod tests {
         assert_eq!(run(&mut memory, &[0, 3, 4], 0), 1);
         assert_eq!(memory.take_changes().removed, [], "the answer's block was released");
         assert_eq!(run(&mut memory, &[5, 6], 1), 0);
-        assert_eq!(memory.take_changes(), Changes { stored: vec![5, 6], removed: vec![2, 1] });
+        assert_eq!(memory.take_changes(), Changes { stored: vec![5, 6], removed: vec![2, 1], leaving: vec![2, 1] });
         assert_eq!(run(&mut memory, &[0, 3, 4], 0), 3);
         assert_eq!(memory.used(), 0);
     }

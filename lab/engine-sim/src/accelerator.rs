@@ -20,13 +20,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use weft_engine_model::{Changes, Engine, Limits, Request, Sources, Speeds};
 use weft_node_client::NodeClient;
 use weft_types::BlockHash;
 
 use crate::metrics::Metrics;
+use crate::writer::WriteJob;
 
 /// Longest step, in seconds: three years. Clocks cannot represent the end of much longer ones.
 const STEP_S_MAX: f64 = 1e8;
@@ -56,7 +57,7 @@ struct State {
     ends: Instant,
     /// When a request last became ready to run.
     ready_at: Instant,
-    node: Option<NodeClient>,
+    node: Option<(NodeClient, mpsc::Sender<WriteJob>)>,
     metrics: Arc<Metrics>,
 }
 
@@ -108,7 +109,11 @@ impl Settings {
 }
 
 impl Accelerator {
-    pub(crate) fn new(settings: Settings, node: Option<NodeClient>, metrics: Arc<Metrics>) -> Arc<Self> {
+    pub(crate) fn new(
+        settings: Settings,
+        node: Option<(NodeClient, mpsc::Sender<WriteJob>)>,
+        metrics: Arc<Metrics>,
+    ) -> Arc<Self> {
         let now = Instant::now();
         let state = State {
             model: Engine::new(settings.speeds, settings.limits),
@@ -144,13 +149,22 @@ impl Accelerator {
             if Instant::now() < state.ends {
                 return Some(state.ends);
             }
-            let Changes { stored, removed } = state.end();
-            if let Some(node) = state.node.as_ref().filter(|_| !(stored.is_empty() && removed.is_empty())) {
+            let Changes { stored, removed, mut leaving } = state.end();
+            if let Some((node, writer)) = state.node.as_ref().filter(|_| !(stored.is_empty() && removed.is_empty())) {
                 node.device_changed(&stored, &removed);
+                leaving.reverse();
+                if !leaving.is_empty() && writer.try_send(WriteJob::WriteBack(leaving.clone())).is_err() {
+                    node.withdraw(&leaving);
+                }
             }
             self.stepped.send_replace(());
         }
         state.begin()
+    }
+
+    /// Whether a block is in memory, and not about to be evicted.
+    pub(crate) fn keeps(&self, block: &BlockHash) -> bool {
+        self.state.lock().model.keeps(block)
     }
 
     /// Number of leading blocks that are in memory.

@@ -80,9 +80,14 @@ pub struct Config {
     /// answers. Default true.
     #[serde(default = "default_tells_memory")]
     pub tells_memory: bool,
-    /// Maximum wait for blocks from the node. It is never longer than computing the blocks would take. Default 2s.
-    #[serde(default = "default_load_deadline", with = "duration")]
-    pub load_deadline: Duration,
+    /// Maximum wait for blocks from the node. It is never longer than computing the blocks would take. Default none: a load
+    /// ends when no block has arrived for 2s.
+    #[serde(default, with = "duration::optional")]
+    pub load_deadline: Option<Duration>,
+    /// Whether the node may drop what the device has, which the engine then writes back, as vLLM's connector does. Default
+    /// true.
+    #[serde(default = "default_write_back")]
+    pub write_back: bool,
     /// Maximum wait for any other response of the node. Default 1s.
     #[serde(default = "default_node_deadline", with = "duration")]
     pub node_deadline: Duration,
@@ -140,8 +145,8 @@ fn default_tells_memory() -> bool {
     true
 }
 
-fn default_load_deadline() -> Duration {
-    Duration::from_secs(2)
+fn default_write_back() -> bool {
+    true
 }
 
 fn default_node_deadline() -> Duration {
@@ -197,7 +202,8 @@ impl Config {
             like: Like::default(),
             tells_memory: default_tells_memory(),
             async_scheduling: default_async_scheduling(),
-            load_deadline: default_load_deadline(),
+            load_deadline: None,
+            write_back: default_write_back(),
             node_deadline: default_node_deadline(),
             event_tokens: default_event_tokens(),
             waiting_max: default_waiting_max(),

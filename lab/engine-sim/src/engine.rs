@@ -14,14 +14,15 @@
 //! - Loaded bytes are verified before any of their blocks counts as a hit.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::error;
-use weft_node_client::{LoadSource, LoadedBlock, NodeClient};
+use weft_node_client::{LoadSource, LoadedBlock, LoadedPrefix, NodeClient};
 use weft_types::{BlockHash, BlockHasher, Owner, RequestTag};
 
 use crate::accelerator::{Accelerator, AcceleratorPlace, Settings};
@@ -30,7 +31,10 @@ use crate::config::Config;
 use crate::kv::{self, KvMismatch};
 use crate::metrics::{Finish, Metrics};
 use crate::usage::{Source, Usage};
-use crate::writer::Writer;
+use crate::writer::{self, WriteJob, Writer};
+
+/// Without a `load_deadline`, a load ends when no block has arrived for so long.
+const STALL: Duration = Duration::from_secs(2);
 
 /// A client's request, in tokens.
 #[derive(Debug)]
@@ -72,7 +76,8 @@ pub(crate) struct Engine {
     driver: JoinHandle<()>,
     node: Option<NodeClient>,
     /// `None` without a node, and after [`Engine::close`].
-    writer: Mutex<Option<Writer>>,
+    writer: Mutex<Option<JoinHandle<()>>>,
+    jobs: mpsc::Sender<WriteJob>,
 }
 
 /// An accepted request.
@@ -103,6 +108,9 @@ struct Loaded {
     sources: Vec<LoadSource>,
     /// Bytes of the blocks, all of which were verified.
     verified_bytes: u64,
+    /// As in [`LoadedPrefix`].
+    stored: usize,
+    has_room: bool,
 }
 
 impl Engine {
@@ -114,12 +122,16 @@ impl Engine {
         node: Option<NodeClient>,
     ) -> Arc<Self> {
         let metrics = Arc::new(metrics);
-        let accelerator = Accelerator::new(settings, node.clone(), metrics.clone());
+        let (jobs, queued) = writer::queue();
+        let accelerator = Accelerator::new(settings, node.clone().map(|node| (node, jobs.clone())), metrics.clone());
+        let device = if config.write_back { Arc::downgrade(&accelerator) } else { Weak::new() };
+        let may_back = move |block: &BlockHash| device.upgrade().is_some_and(|device| device.keeps(block));
         Arc::new(Self {
             hasher: BlockHasher::new(&config.model_key),
             driver: tokio::spawn(accelerator.clone().drive()),
             accelerator,
-            writer: Mutex::new(node.clone().map(Writer::spawn)),
+            writer: Mutex::new(node.clone().map(|node| tokio::spawn(Writer::run(node, queued, may_back)))),
+            jobs,
             node,
             settings,
             vocabulary,
@@ -195,7 +207,9 @@ impl Engine {
         self.driver.abort();
         let writer = self.writer.lock().take();
         if let Some(writer) = writer {
-            writer.finish().await;
+            drop(self.jobs.send(WriteJob::Finish).await);
+            // In a process that runs roles, a panic of the task aborts the process. In tests, it has been printed.
+            drop(writer.await);
         }
     }
 
@@ -206,18 +220,20 @@ impl Engine {
         }
     }
 
-    /// Loads blocks, and verifies their bytes.
-    async fn load(&self, owner: Owner, missing: &[BlockHash]) -> Result<Loaded, EngineError> {
+    /// Loads the blocks of a prompt that follow the first `skipped`, and verifies their bytes.
+    async fn load(&self, owner: Owner, prompt: &[BlockHash], skipped: usize) -> Result<Loaded, EngineError> {
         let Some(node) = &self.node else { return Ok(Loaded::default()) };
-        let arrived = node.of(owner).load(missing, self.load_deadline(missing.len())).await;
+        let deadline = self.config.load_deadline.unwrap_or(STALL);
+        let LoadedPrefix { blocks: arrived, stored, has_room, .. } =
+            node.of(owner).load_after(prompt, skipped, deadline).await;
         let sources = arrived.iter().map(LoadedBlock::source).collect();
-        let wanted = missing.to_vec();
+        let wanted = prompt[skipped..].to_vec();
         let block_bytes = self.config.block_bytes();
         let verified = tokio::task::spawn_blocking(move || verify(&wanted, block_bytes, &arrived)).await;
         match verified.expect("comparing bytes does not panic") {
             Ok(verified_bytes) => {
                 self.metrics.verified_bytes.inc_by(verified_bytes);
-                Ok(Loaded { sources, verified_bytes })
+                Ok(Loaded { sources, verified_bytes, stored, has_room })
             }
             Err(mismatch) => {
                 self.metrics.mismatched_blocks.inc();
@@ -227,16 +243,18 @@ impl Engine {
         }
     }
 
-    /// Limited to the time that an idle engine would take to compute the blocks: beyond that, loading gains nothing.
-    fn load_deadline(&self, blocks: usize) -> Duration {
-        let tokens = u32::try_from(blocks * self.block_tokens()).unwrap_or(u32::MAX);
-        self.config.load_deadline.min(self.settings.alone(tokens))
+    fn store(&self, owner: Owner, blocks: &[BlockHash], skipped: usize) {
+        let job = || WriteJob::Store { owner, blocks: blocks.to_vec(), skipped };
+        if self.node.is_some() && !blocks.is_empty() && self.jobs.try_send(job()).is_err() {
+            self.metrics.skipped_stores.inc_by((blocks.len() - skipped) as u64);
+        }
     }
 
-    fn store(&self, owner: Owner, blocks: &[BlockHash]) {
-        if self.writer.lock().as_ref().is_some_and(|writer| !writer.store(owner, blocks)) {
-            self.metrics.skipped_stores.inc_by(blocks.len() as u64);
-        }
+    /// Stores what the node lacks of a prompt. As vLLM's connector, it stores a hit again only if new blocks follow, if that
+    /// evicts nothing, or if a router relies on it.
+    fn store_prompt(&self, owner: Owner, prompt: &[BlockHash], hit: usize, loaded: &Loaded, is_tagged: bool) {
+        let fills_gap = prompt.len() > hit || loaded.has_room || is_tagged;
+        self.store(owner, prompt, if fills_gap { loaded.stored.min(hit) } else { hit });
     }
 }
 
@@ -268,7 +286,7 @@ impl Sequence {
         let mut loaded = Loaded::default();
         let first = self.missing.start;
         if !self.missing.is_empty() {
-            loaded = self.engine.load(self.owner, &self.blocks[self.missing.clone()]).await?;
+            loaded = self.engine.load(self.owner, &self.blocks[..self.missing.end], first).await?;
             self.place.loaded(first..first + loaded.sources.len());
         }
         let cached = self.place.reach(1).await;
@@ -278,7 +296,24 @@ impl Sequence {
         sources.extend(used.map(|source| Source::Loaded(*source)));
         self.usage = Usage::of_prompt(self.prompt_tokens, self.engine.block_tokens(), &sources, loaded.verified_bytes);
         self.engine.metrics.first_token(&self.usage, self.arrived.elapsed().as_secs_f64());
+        self.store_prompt(sources.len(), &loaded);
         Ok(())
+    }
+
+    fn store_prompt(&mut self, hit: usize, loaded: &Loaded) {
+        self.stored = self.prompt_tokens / self.engine.block_tokens();
+        let Self { owner, stored, tag, .. } = *self;
+        let on_device = self.missing.start;
+        if on_device == 0 || !self.missing.is_empty() {
+            return self.engine.store_prompt(owner, &self.blocks[..stored], hit, loaded, tag.is_some());
+        }
+        // The node is asked also if the device has everything, but the request does not wait for that.
+        let engine = self.engine.clone();
+        let blocks = self.blocks.clone();
+        tokio::spawn(async move {
+            let loaded = engine.load(owner, &blocks[..on_device], on_device).await.unwrap_or_default();
+            engine.store_prompt(owner, &blocks[..stored], hit, &loaded, tag.is_some());
+        });
     }
 
     /// Waits for the next tokens: the first one alone, then as many as an event has. Returns `None` after the last.
@@ -309,7 +344,7 @@ impl Sequence {
     /// Stores blocks that have been computed. The KV cache of a token is computed together with the next token.
     fn store(&mut self) {
         let full = (self.prompt_tokens + self.generated() - 1) / self.engine.block_tokens();
-        self.engine.store(self.owner, &self.blocks[self.stored..full]);
+        self.engine.store(self.owner, &self.blocks[self.stored..full], 0);
         self.stored = full;
     }
 }

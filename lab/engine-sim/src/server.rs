@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
-use weft_node_client::{AttachConfig, AttachError, NodeClient};
+use weft_node_client::{AttachConfig, AttachError, NodeClient, Profile};
 use weft_service::Boxed;
 use weft_service::exit::{self, Fault};
 use weft_service::telemetry::Telemetry;
@@ -114,6 +114,8 @@ impl EngineSim {
         }
         let node = attach(&config, &files, &url).await?;
         if let Some(node) = &node {
+            let device_blocks = u32::try_from(settings.limits.blocks).unwrap_or(u32::MAX);
+            node.set_profile(Profile { device_blocks, extends_loads: config.load_deadline.is_none() });
             node.computes(settings.tokens_per_s());
         }
 

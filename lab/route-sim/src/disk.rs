@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use weft_store::TierChange;
 use weft_store::disk::format::{PAGE_BYTES, Space, StoreId, footer_pages};
 use weft_store::disk::{
-    Admission, Candidate, Compression, Device, DiskBlock, DiskOptions, DiskTier, DiskWriter, PageBuffer, SeenTwice,
+    Admission, AdmissionRule, Candidate, Compression, Device, DiskBlock, DiskOptions, DiskTier, DiskWriter, PageBuffer,
+    WriteBudget,
 };
 use weft_types::{BlockHash, ByteSize, Checksum};
 
@@ -33,14 +34,19 @@ const DATA: [u8; 1] = [0];
 pub(crate) struct Disk {
     tier: Arc<DiskTier>,
     writer: DiskWriter,
-    admission: SeenTwice,
+    admission: Admission,
+    /// How many times host memory fits.
+    memories: u64,
+    budget: WriteBudget,
+    blocks_per_day: u64,
+    now_s: f64,
     space: Space,
     page: PageBuffer,
 }
 
 impl Disk {
     /// An empty disk with room for about so many blocks.
-    pub(crate) fn new(blocks: usize) -> Self {
+    pub(crate) fn new(blocks: usize, memories: u64, blocks_per_day: u64) -> Self {
         let blocks_max = blocks as u64;
         let each = (blocks_max / SEGMENTS).max(SEGMENT_BLOCKS_MIN);
         let segments = (blocks_max / each).max(SEGMENTS_MIN);
@@ -58,8 +64,18 @@ impl Disk {
         let opened = DiskTier::open(Arc::new(Memory::default()), options, Box::new(|| {}));
         let (tier, writer) = opened.expect("the segments are large enough, and memory does not fail");
         let space = Space { contract: Checksum::from_u64(0), parts: vec![DATA.len() as u64] };
-        let admission = SeenTwice::new(blocks.saturating_mul(REMEMBERED));
-        Self { tier, writer, admission, space, page: PageBuffer::new(PAGE_BYTES) }
+        let admission = Admission::new(AdmissionRule::default(), blocks.saturating_mul(REMEMBERED));
+        Self {
+            tier,
+            writer,
+            admission,
+            memories,
+            budget: WriteBudget::new(1.0),
+            blocks_per_day,
+            now_s: 0.0,
+            space,
+            page: PageBuffer::new(PAGE_BYTES),
+        }
     }
 
     pub(crate) fn contains(&self, block: &BlockHash) -> bool {
@@ -71,18 +87,29 @@ impl Disk {
         self.tier.read_any(block, DATA.len() as u64, &mut self.page).is_some()
     }
 
-    /// Writes those of the offered blocks that the admission rule lets pass.
-    pub(crate) fn write<'a>(&mut self, offered: impl Iterator<Item = &'a Candidate>) {
+    /// Writes those of the offered blocks that the admission rule lets pass, unless a peer's disk has them.
+    pub(crate) fn write<'a>(
+        &mut self,
+        now_s: f64,
+        offered: impl Iterator<Item = &'a Candidate>,
+        is_at_peer: &dyn Fn(&BlockHash) -> bool,
+    ) {
+        self.budget.pass(now_s - std::mem::replace(&mut self.now_s, now_s));
         let checksum = Checksum::of(&DATA);
-        let tier = &self.tier;
-        let admission = &mut self.admission;
-        let space = &self.space;
-        let admitted = offered.filter(|candidate| !tier.contains(&candidate.block) && admission.admit(candidate));
+        let supply = self.budget.supply();
+        let has_room = self.writer.has_unused_room(1);
         let mut blocks = Vec::new();
-        for Candidate { block, owner, .. } in admitted {
-            blocks.push(DiskBlock { block: *block, owner: *owner, checksum, space, bytes: &DATA });
+        for candidate @ Candidate { block, owner, is_shared, .. } in offered {
+            let prospect = self.admission.judge(candidate);
+            let is_admitted =
+                prospect.suits_full_drives(supply, self.memories) || has_room && prospect.suits_unused_room(supply);
+            if is_admitted && !(self.tier.contains(block) || *is_shared && is_at_peer(block)) {
+                blocks.push(DiskBlock { block: *block, owner: *owner, checksum, space: &self.space, bytes: &DATA });
+            }
         }
+        let rewritten = self.tier.stats().rewritten_blocks;
         self.writer.append(&blocks).expect("memory does not fail");
+        self.budget.spend(blocks.len() as u64 + self.tier.stats().rewritten_blocks - rewritten, self.blocks_per_day);
     }
 
     pub(crate) fn take_changes(&mut self) -> Vec<TierChange> {

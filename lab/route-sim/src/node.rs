@@ -1,9 +1,11 @@
 //! The tiers of a simulated node: [`weft_store::HostTier`] with the eviction policy that nodes run, and a [`Disk`] below
 //! it. Only the bytes of the blocks are missing.
 
+use std::ops::Range;
+
 use weft_attach::SlotRef;
-use weft_store::{HitYield, HostTier, Reservation, TierChange};
-use weft_types::{BlockHash, Checksum};
+use weft_store::{DeviceId, HitYield, HostTier, Reservation, TierChange};
+use weft_types::{BlockHash, Checksum, Owner};
 
 use crate::conversations::mix;
 use crate::disk::Disk;
@@ -22,6 +24,7 @@ pub(crate) struct Node {
     host: HostTier,
     disk: Option<Disk>,
     changes: Vec<Change>,
+    devices: Vec<DeviceId>,
 }
 
 /// A block that was stored in a tier, or that left it.
@@ -48,35 +51,57 @@ impl Node {
         if disk.is_some() {
             host.make_offers();
         }
-        Self { host, disk, changes: Vec::new() }
+        Self { host, disk, changes: Vec::new(), devices: Vec::new() }
     }
 
-    /// Number of leading blocks that it has in one of its tiers.
+    /// Attaches engines that write back, and whose devices have room for so many blocks each.
+    pub(crate) fn with_engines(mut self, engines: usize, device_blocks: usize) -> Self {
+        self.devices.extend((0..engines).filter_map(|_| self.host.add_device(device_blocks, Box::new(drop))));
+        self
+    }
+
+    /// Number of leading blocks that it has in one of its tiers, or can recall.
     pub(crate) fn leading(&self, prompt: &[u32]) -> usize {
-        let has = |block: &BlockHash| {
-            self.host.contains(block) || self.disk.as_ref().is_some_and(|disk| disk.contains(block))
-        };
-        prompt.iter().take_while(|block| has(&hash(**block))).count()
+        prompt
+            .iter()
+            .map(|block| hash(*block))
+            .take_while(|block| self.host.lists(block) || self.is_on_disk(block))
+            .count()
     }
 
-    /// Loads the leading blocks that it has, which counts as a use of them.
-    pub(crate) fn load(&mut self, prompt: &[u32]) -> Loads {
-        let chain: Vec<_> = prompt.iter().map(|block| hash(*block)).collect();
-        let pinned = self.host.pin_leading(&chain);
-        let mut loads = Loads { host: pinned.len(), disk: 0 };
-        for block in &chain[pinned.len()..] {
-            if self.host.contains(block) {
+    pub(crate) fn is_on_disk(&self, block: &BlockHash) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.contains(block))
+    }
+
+    /// Loads what it has after the `skipped` blocks of a prompt, which counts as a use of them all. It `reads` its disk
+    /// only if that is faster than computing.
+    pub(crate) fn load(&mut self, prompt: &[u32], skipped: usize, reads: bool) -> Loads {
+        let chain = hashes(prompt);
+        let mut loads = Loads::default();
+        for block in &chain[skipped..] {
+            if self.host.lists(block) {
                 loads.host += 1;
-            } else if self.disk.as_mut().is_some_and(|disk| disk.read(block)) {
+            } else if reads && self.disk.as_mut().is_some_and(|disk| disk.read(block)) {
                 loads.disk += 1;
             } else {
                 break;
             }
         }
-        for block in pinned {
-            self.unpin(block.slot);
-        }
+        self.receive(&chain, skipped..skipped + loads.host + loads.disk);
         loads
+    }
+
+    /// These blocks of a prompt come from a peer.
+    pub(crate) fn fetched(&mut self, prompt: &[u32], blocks: Range<usize>) {
+        let chain = hashes(prompt);
+        self.receive(&chain, blocks.clone());
+        self.host.note_fetch(&chain[blocks]);
+    }
+
+    /// A load passes through host memory.
+    fn receive(&mut self, chain: &[BlockHash], loaded: Range<usize>) {
+        self.put(&chain[loaded.clone()]);
+        self.host.note_load(&chain[..loaded.end], loaded.end);
     }
 
     /// The session of this prompt is expected to go on.
@@ -85,30 +110,50 @@ impl Node {
         self.host.expect(&blocks);
     }
 
-    /// Another node copies these blocks.
-    pub(crate) fn copied(&mut self, blocks: &[u32]) {
-        for block in blocks {
-            if let Some(pinned) = self.host.pin(&hash(*block)) {
-                self.host.note_copy(pinned.slot);
-                self.unpin(pinned.slot);
+    /// Another node fetches these blocks of a prompt. Those that only a device has are recalled for that.
+    pub(crate) fn cede(&mut self, prompt: &[u32], blocks: Range<usize>) {
+        let chain = hashes(prompt);
+        let keys: Vec<_> = chain.iter().map(BlockHash::index_key).collect();
+        self.host.cede_front(&keys[..blocks.start], &keys[blocks.start]);
+        if self.host.recall(&keys[blocks.clone()]) > 0 {
+            for engine in 0..self.devices.len() {
+                self.write_back(engine, &prompt[blocks.clone()]);
             }
+        }
+        for key in &keys[blocks] {
+            self.host.cede(key);
         }
     }
 
-    /// Stores a prompt as an engine does, and lets the disk have what it should keep.
-    pub(crate) fn store(&mut self, prompt: &[u32]) {
-        let chain: Vec<_> = prompt.iter().map(|block| hash(*block)).collect();
+    /// Stores what it lacks of a prompt that one of its engines has computed.
+    pub(crate) fn store(&mut self, engine: usize, prompt: &[u32]) {
+        let chain = hashes(prompt);
+        self.put(&chain[self.leading(prompt)..]);
+        self.host.touch(&chain);
+        if let Some(device) = self.devices.get(engine).filter(|_| self.host.wants_backing()) {
+            self.host.back(*device, Owner::NOBODY, &chain);
+        }
+    }
+
+    /// These blocks of a prefix are about to leave the device of one of its engines.
+    pub(crate) fn write_back(&mut self, engine: usize, blocks: &[u32]) {
+        let Some(device) = self.devices.get(engine).copied() else { return };
+        let chain = hashes(blocks);
+        let wanted: Vec<_> = chain.iter().copied().filter(|block| self.host.begin_write_back(block)).collect();
+        self.put(&wanted);
+        self.host.withdraw(device, &chain);
+    }
+
+    fn put(&mut self, chain: &[BlockHash]) {
         let mut kept = Vec::new();
         let mut granted = Vec::new();
-        let mut here = 0;
         for (number, block) in chain.iter().enumerate() {
             match self.host.reserve(block) {
                 Reservation::Granted(slot) => granted.push(slot),
                 Reservation::Present | Reservation::Pending => kept.extend(self.host.pin(block)),
                 Reservation::Full => break,
             }
-            here = number + 1;
-            if here % LOGGED_MAX == 0 {
+            if number % LOGGED_MAX == LOGGED_MAX - 1 {
                 self.note_changes();
             }
         }
@@ -121,25 +166,24 @@ impl Node {
         for block in kept {
             self.unpin(block.slot);
         }
-        self.host.touch(&chain[..here]);
-        self.demote();
         self.note_changes();
     }
 
     /// What changed since the last call.
     pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        self.note_changes();
         std::mem::take(&mut self.changes)
     }
 
     /// Writes to disk what host memory offers.
-    fn demote(&mut self) {
+    pub(crate) fn demote(&mut self, now_s: f64, is_at_peer: &dyn Fn(&BlockHash) -> bool) {
         let Some(disk) = &mut self.disk else { return };
         loop {
             let offers = self.host.offers(OFFERS_MAX);
             if offers.is_empty() {
                 return;
             }
-            disk.write(offers.iter().map(|offer| &offer.candidate));
+            disk.write(now_s, offers.iter().map(|offer| &offer.candidate), is_at_peer);
             for offer in offers {
                 self.host.unpin(offer.pinned.slot).expect("it was pinned for this offer");
             }
@@ -170,6 +214,10 @@ fn hash(block: u32) -> BlockHash {
     BlockHash::from_bytes(bytes)
 }
 
+fn hashes(blocks: &[u32]) -> Vec<BlockHash> {
+    blocks.iter().map(|block| hash(*block)).collect()
+}
+
 fn number(block: &BlockHash) -> u32 {
     let [.., a, b, c, d] = *block.as_bytes().first_chunk::<12>().expect("a hash has 32 bytes");
     u32::from_le_bytes([a, b, c, d])
@@ -179,28 +227,17 @@ fn number(block: &BlockHash) -> u32 {
 mod tests {
     use super::*;
 
-    fn held(node: &Node, prompt: &[u32]) -> [bool; 2] {
-        let disk = node.disk.as_ref().unwrap();
-        [prompt.iter().all(|block| node.host.contains(&hash(*block))), prompt.iter().all(|b| disk.contains(&hash(*b)))]
-    }
-
     #[test]
-    fn what_was_used_again_is_found_on_disk_after_it_left_memory() {
-        let mut node = Node::new(64, Some(Disk::new(4096)));
-        let (used, unused): (Vec<u32>, Vec<u32>) = ((0..10).collect(), (100..110).collect());
-        node.store(&used);
-        node.store(&unused);
-        assert_eq!(node.load(&used).host, 10);
+    fn what_leaves_memory_is_found_on_disk_within_the_budget() {
+        let prompt = |number: u32| (number * 8..number * 8 + 8).collect::<Vec<_>>();
+        let mut node = Node::new(64, Some(Disk::new(4096, 64, 80)));
         for number in 0..40 {
-            node.store(&(1_000 + number * 10..1_010 + number * 10).collect::<Vec<_>>());
+            node.store(0, &prompt(number));
+            node.demote(0.0, &|_| false);
         }
-        assert_eq!((held(&node, &used), held(&node, &unused)), ([false, true], [false, false]));
-        assert_eq!((node.leading(&used), node.leading(&unused)), (10, 0));
-        let loads = node.load(&used);
-        assert_eq!((loads.host, loads.disk), (0, 10));
-        let mut on_disk: Vec<_> = node.take_changes();
-        on_disk.retain(|change| change.place == BlockPlace::Disk && change.stored);
-        assert!(used.iter().all(|block| on_disk.iter().any(|change| change.block == *block)));
+        assert_eq!([0, 9, 12, 39].map(|number| node.leading(&prompt(number))), [8, 8, 0, 8]);
+        assert_eq!([false, true].map(|reads| node.load(&prompt(0), 0, reads).disk), [0, 8]);
+        assert!(node.take_changes().iter().any(|change| change.place == BlockPlace::Disk && change.block == 0));
     }
 
     #[test]

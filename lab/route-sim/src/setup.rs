@@ -87,11 +87,13 @@ pub struct Host {
     pub bytes_per_s: f64,
 }
 
-/// Disk of a node. Blocks are written to it that were used again, or are needed again after they were evicted.
+/// Disk of a node. It takes what leaves host memory, within its budget of writes.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Disk {
     /// Capacity in tokens.
     pub tokens: u64,
+    /// How often it may be written in a day.
+    pub writes_per_day: f64,
     /// Speed of reads, in bytes per second.
     pub bytes_per_s: f64,
 }

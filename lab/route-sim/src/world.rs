@@ -119,7 +119,18 @@ impl<'a> World<'a> {
             (false, 0) => (0, 0),
             (false, host) => (setup.nodes(), host),
         };
-        let disk = || setup.disk.filter(|_| !is_pooled).map(|disk| Disk::new(blocks_of(disk.tokens)));
+        let disk = |disk: crate::Disk| {
+            let blocks_per_day = disk.writes_per_day * disk.tokens as f64 / f64::from(workload.block_tokens);
+            Disk::new(blocks_of(disk.tokens), disk.tokens / host.max(1), blocks_per_day as u64)
+        };
+        let node = |number: usize| {
+            // Memory that has room for everything needs no write-backs.
+            let has_all = is_pooled || capacity >= workload.blocks;
+            let engines =
+                if has_all { 0 } else { setup.node_replicas.min(setup.replicas - number * setup.node_replicas) };
+            let node = Node::new(capacity, setup.disk.filter(|_| !is_pooled).map(disk));
+            node.with_engines(engines, setup.engine.limits(workload.block_tokens).blocks)
+        };
         let replica = |replica| {
             let speeds = setup.engine.speeds.times(setup.factor(replica));
             Replica {
@@ -139,7 +150,7 @@ impl<'a> World<'a> {
             events: BinaryHeap::new(),
             scheduled: 0,
             replicas: (0..setup.replicas).map(replica).collect(),
-            nodes: (0..nodes).map(|_| Node::new(capacity, disk())).collect(),
+            nodes: (0..nodes).map(node).collect(),
             is_pooled,
             links: Links::new(setup),
             index: Index::new(workload.blocks, setup.disk.is_some(), setup.index_lag_s),
@@ -179,7 +190,7 @@ impl<'a> World<'a> {
         let request = &workload.requests[number];
         let prompt = workload.reusable(request);
         let device = self.device(replica, prompt);
-        let Loads { host, disk } = self.load(replica, &prompt[device..]);
+        let Loads { host, disk } = self.load(replica, prompt, device);
         let local = device + host + disk;
         let mut ready_s = self.now_s;
         if local > device && !self.is_pooled {
@@ -198,7 +209,9 @@ impl<'a> World<'a> {
             let [from, to] = [source, replica].map(|at| self.setup.node(at));
             ready_s = ready_s.max(self.links.fetch(self.now_s, from, to, bytes));
             if let Some(node) = self.nodes.get_mut(from) {
-                node.copied(&prompt[fetched.clone()]);
+                node.cede(prompt, fetched.clone());
+                self.nodes[to].fetched(prompt, fetched.clone());
+                self.settle(from);
             }
         }
         let reach = local.max(fetched.end);
@@ -243,7 +256,12 @@ impl<'a> World<'a> {
         }
         let prompt = self.workload.reusable(&self.workload.requests[number]);
         if let Peer::From(peer) = choice.peer {
-            return local..self.lent(peer, prompt).min(views[peer].lent_blocks).max(local);
+            let lent = local..self.lent(peer, prompt).min(views[peer].lent_blocks).max(local);
+            return if self.beats_computing(replica, lent.clone(), self.setup.peer_bytes_per_s) {
+                lent
+            } else {
+                local..local
+            };
         }
         let others = || self.peers(replica);
         let promised = others().map(|other| views[other].lent_blocks).max().unwrap_or(0);
@@ -288,10 +306,20 @@ impl<'a> World<'a> {
         if self.is_pooled { 0 } else { self.setup.node(replica) }
     }
 
-    /// Loads what a replica's node has of a prompt, from its first block on.
-    fn load(&mut self, replica: usize, prompt: &[u32]) -> Loads {
+    /// Loads what a replica's node has of a prompt, after the blocks that its device has.
+    fn load(&mut self, replica: usize, prompt: &[u32], device: usize) -> Loads {
+        let reads =
+            self.setup.disk.is_some_and(|disk| self.beats_computing(replica, device..prompt.len(), disk.bytes_per_s));
         let node = self.node(replica);
-        self.nodes.get_mut(node).map_or(Loads::default(), |node| node.load(prompt))
+        self.nodes.get_mut(node).map_or(Loads::default(), |node| node.load(prompt, device, reads))
+    }
+
+    /// Whether a node would load these blocks of a prompt at such a speed, however long that takes.
+    fn beats_computing(&self, replica: usize, blocks: Range<usize>, bytes_per_s: f64) -> bool {
+        let [cached, tokens] =
+            [blocks.start, blocks.len()].map(|count| count as u64 * u64::from(self.workload.block_tokens));
+        self.bytes(blocks.len()) / bytes_per_s
+            <= self.setup.engine.compute_s(cached, tokens) / self.setup.factor(replica)
     }
 
     /// Number of leading blocks that can really be fetched from there.
@@ -361,7 +389,9 @@ impl<'a> World<'a> {
 
     fn ends(&mut self, replica: usize, rule: &mut dyn Rule) {
         let progress = self.replicas[replica].engine.end().to_vec();
-        let changes = self.replicas[replica].engine.take_changes();
+        let mut changes = self.replicas[replica].engine.take_changes();
+        changes.leaving.reverse();
+        self.write_back(replica, &changes.leaving);
         if self.setup.reports {
             self.index.report(self.now_s, replica, BlockPlace::Device, &changes.removed, false);
             self.index.report(self.now_s, replica, BlockPlace::Device, &changes.stored, true);
@@ -410,7 +440,22 @@ impl<'a> World<'a> {
     fn write_through(&mut self, replica: usize, prompt: &[u32]) {
         let number = self.node(replica);
         let Some(node) = self.nodes.get_mut(number) else { return };
-        node.store(prompt);
+        node.store(replica % self.setup.node_replicas, prompt);
+        self.settle(number);
+    }
+
+    fn write_back(&mut self, replica: usize, blocks: &[u32]) {
+        let number = self.node(replica);
+        let Some(node) = self.nodes.get_mut(number).filter(|_| !blocks.is_empty()) else { return };
+        node.write_back(replica % self.setup.node_replicas, blocks);
+        self.settle(number);
+    }
+
+    /// Lets the disk of a node take what it should, and reports the node's changes.
+    fn settle(&mut self, number: usize) {
+        let (before, rest) = self.nodes.split_at_mut(number);
+        let Some((node, after)) = rest.split_first_mut() else { return };
+        node.demote(self.now_s, &|block| before.iter().chain(after.iter()).any(|peer| peer.is_on_disk(block)));
         let changes = node.take_changes();
         if !self.is_pooled {
             for Change { place, block, stored } in changes {

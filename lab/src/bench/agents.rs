@@ -88,6 +88,7 @@ fn sizing() -> Sizing {
         kv_bytes_per_token: KV_BYTES,
         host_memory: ByteSize::from_bytes(HOST_TOKENS * u64::from(KV_BYTES)),
         contract_memory: Some(ByteSize::from_bytes(HOST_TOKENS * u64::from(KV_BYTES))),
+        disk: None,
         prefill_engines: 0,
     }
 }

@@ -119,6 +119,7 @@ impl TruthArgs {
             kv_bytes_per_token: KV_BYTES,
             host_memory: ByteSize::from_bytes(self.host_tokens * u64::from(KV_BYTES)),
             contract_memory: None,
+            disk: None,
             prefill_engines: 0,
         };
         let bar = progress_bar(workload.len() as u64, "replaying");

@@ -43,6 +43,7 @@ pub(super) struct Fleet {
     /// Routing rule without weft.
     pub(super) routing: String,
     pub(super) disk_bytes_per_s: f64,
+    pub(super) disk_writes_per_day: f64,
     /// The KV cache according to the model's configuration, if there is one.
     pub(super) kv_size: Option<KvSize>,
     /// Room that windows and recurrent states take, in bytes for each stored token.
@@ -159,7 +160,11 @@ impl Fleet {
             let hosts = self.setup.nodes() as f64 / (parts * setup.nodes() as f64);
             let tokens =
                 |size: ByteSize| (hosts * size.bytes() as f64 / (setup.engine.kv_bytes + self.tail_bytes)) as u64;
-            let disk = Disk { tokens: tokens(size.disk), bytes_per_s: self.disk_bytes_per_s };
+            let disk = Disk {
+                tokens: tokens(size.disk),
+                writes_per_day: self.disk_writes_per_day,
+                bytes_per_s: self.disk_bytes_per_s,
+            };
             let host = Host { tokens: tokens(size.host_memory), bytes_per_s: HOST_BYTES_PER_S };
             setup = Setup { host: Some(host), disk: (size.disk.bytes() > 0).then_some(disk), ..setup };
             name = "weft";

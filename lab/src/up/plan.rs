@@ -62,6 +62,8 @@ pub(crate) struct Sizing {
     pub(crate) host_memory: ByteSize,
     /// Most host memory of a node for one contract. `None`: the node's default.
     pub(crate) contract_memory: Option<ByteSize>,
+    /// Disk tier of one node.
+    pub(crate) disk: Option<ByteSize>,
     /// Number of engines that only prefill prompts for the others. These are the first ones.
     pub(crate) prefill_engines: u8,
 }
@@ -225,10 +227,12 @@ impl Plan {
                 "identity": self.identity(Role::Node, &name)?,
                 // All processes share the cores of this machine, so a late answer does not mean that a process is down.
                 "lookup_deadline": "1s",
-                "fetch_deadline": "20s",
             });
             if let Some(memory) = self.sizing.contract_memory {
                 config["contract_memory"] = json!(memory);
+            }
+            if let Some(size) = self.sizing.disk {
+                config["disk"] = json!({ "path": self.data().join(&name).join("disk"), "size": size });
             }
             self.process(name, "node", &config, self.admin_addr("node", number), "/ready")
         });
@@ -256,8 +260,6 @@ impl Plan {
             });
             if weft {
                 config["node_socket"] = json!(self.socket((number - 1) % self.sizing.nodes + 1));
-                // As for the nodes. An engine never waits for longer than computing would take.
-                config["load_deadline"] = json!("20s");
             }
             self.process(name, "engine-sim", &config, addr, "/health")
         });
@@ -337,6 +339,7 @@ mod tests {
                 kv_bytes_per_token: 1,
                 host_memory: ByteSize::from_bytes(1),
                 contract_memory: None,
+                disk: None,
                 prefill_engines: 0,
             };
             let state = PathBuf::from(format!("/{}", "a".repeat(length - 1)));

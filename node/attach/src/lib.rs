@@ -30,6 +30,7 @@
 )]
 
 mod announcement;
+mod backing;
 mod description;
 mod frame;
 mod geometry;
@@ -47,6 +48,7 @@ mod region;
 mod socket;
 
 pub use announcement::{AnnouncePrompt, AnnounceResponse};
+pub use backing::{Back, Recall, Withdraw};
 pub use description::{Describe, Described, DescribedRow, Description, InTiers};
 pub use frame::{Frame, FrameError, FrameReader, FrameWriter, recv_with_descriptors, send_with_descriptors};
 pub use geometry::{Geometry, GeometryError, SlotIndex};
@@ -57,9 +59,9 @@ pub use mapping::can_populate;
 pub use memory::{Memory, Span};
 pub use message::{
     AttachmentId, BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Committed, Counts, Detach, DeviceChanged, Draining,
-    Hello, Identified, Identify, Join, Kind, Load, LoadAfter, Loaded, LoadedAfter, LoadedSlot, LoadedUsable, Mismatch,
-    OLDEST, Off, Prefill, Refused, Release, Replace, Reserve, Reserved, ReservedBlock, Revise, Serving, ServingQuery,
-    SlotRef, Source, ToEngine, ToNode, Touch, UnidentifiedReason, VERSION, Welcome,
+    Hello, Identified, Identify, Join, Kind, Load, LoadAfter, Loaded, LoadedAfter, LoadedSlot, LoadedUsable, Loading,
+    Mismatch, OLDEST, Off, Prefill, Profile, Refused, Release, Replace, Reserve, Reserved, ReservedBlock, Revise,
+    Serving, ServingQuery, SlotRef, Source, ToEngine, ToNode, Touch, UnidentifiedReason, VERSION, Welcome,
 };
 pub use peer::PeerProcess;
 pub use region::{BorrowError, Region, RegionError, SlotReader, SlotWriter};

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`Hello`], [`Join`] | [`Welcome`] with two descriptors, or [`Refused`] |
 //! | [`Reserve`] | [`Reserved`] |
+//! | [`Reserve`] as [`Kind::WriteBack`] | [`Reserved`] |
 //! | [`Commit`] | [`Committed`] |
 //! | [`Load`] | [`Loaded`] |
 //! | [`Load`] as [`Kind::LoadUsable`] | [`LoadedUsable`] |
@@ -14,10 +15,10 @@
 //! | [`Describe`] | [`Described`] |
 //! | [`Release`], [`Touch`], [`DeviceChanged`], [`Replace`], [`Prefill`], [`Revise`], [`Counts`], [`Mismatch`] | none |
 //! | [`Identify`] | [`Identified`], without a call number |
-//! | [`AnnouncePrompt`], [`AnnounceResponse`] | none |
+//! | [`AnnouncePrompt`], [`AnnounceResponse`], [`Profile`], [`Back`], [`Withdraw`] | none |
 //! | [`Off`] | [`ServingQuery`], which the engine may answer with [`Serving`] |
 //! | [`Detach`] | [`Detach`], then the node closes |
-//! | – | [`Draining`], at any time |
+//! | – | [`Draining`], [`Loading`] and [`Recall`], at any time |
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use weft_types::codec::{self, DecodeError};
 use weft_types::{BlockHash, Checksum, Contract, EndpointId, Incarnation, NodeId, Owner};
 
+use crate::backing::{Back, Recall, Withdraw};
 use crate::{AnnouncePrompt, AnnounceResponse, Describe, Described, Frame, Geometry, Identity, SlotIndex, hashes};
 
 /// Version of the engine socket's protocol. A release that adds a message, or appends a field to one
@@ -32,8 +34,9 @@ use crate::{AnnouncePrompt, AnnounceResponse, Describe, Described, Frame, Geomet
 /// has the oldest version that the engine can work with, and the node's welcome the newest that the node understands.
 ///
 /// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`], [`ServingQuery`] and [`Kind::LoadUsable`]; 4 adds
-/// [`Describe`], [`AnnouncePrompt`] and [`AnnounceResponse`]; 5 adds [`LoadAfter`].
-pub const VERSION: u16 = 5;
+/// [`Describe`], [`AnnouncePrompt`] and [`AnnounceResponse`]; 5 adds [`LoadAfter`]; 6 adds [`Profile`], [`Loading`]
+/// and the messages of [`Back`]ed blocks.
+pub const VERSION: u16 = 6;
 
 /// Oldest version that engines of this release can work with.
 pub const OLDEST: u16 = 1;
@@ -112,6 +115,18 @@ pub enum Kind {
     LoadAfter = 32,
     /// Those blocks, pinned with their tails.
     LoadedAfter = 33,
+    /// The size of the engine's device, and how its loads end.
+    Profile = 34,
+    /// The node works on a load.
+    Loading = 35,
+    /// The engine backs blocks.
+    Back = 36,
+    /// It no longer does.
+    Withdraw = 37,
+    /// Asks for slots for backed blocks. Those that the node does not want count as present.
+    WriteBack = 38,
+    /// The node wants backed blocks now.
+    Recall = 39,
 }
 
 /// ID of an attachment, composed of the daemon's boot counter and a count. It is never reused.
@@ -282,7 +297,23 @@ pub struct LoadedAfter {
     pub stored: u32,
     /// Whether the skipped blocks that follow it fit into host memory without evicting others.
     pub has_room: bool,
+    /// Whether the engine should [`Back`] blocks.
+    #[serde(with = "codec::appended")]
+    pub wants_backing: bool,
 }
+
+/// What an engine, or a rank of one, says of itself after the welcome.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Profile {
+    /// Blocks for which its device has room; 0 if that is unknown, or another process says it.
+    pub device_blocks: u32,
+    /// The deadline of each of its loads counts from the last block that has arrived.
+    pub extends_loads: bool,
+}
+
+/// Sent several times within each such deadline, so that the engine can tell a long load from a node that hangs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Loading {}
 
 /// One block of the run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -519,6 +550,10 @@ messages! {
         AnnouncePrompt: AnnouncePrompt,
         AnnounceResponse: AnnounceResponse,
         LoadAfter: LoadAfter,
+        Profile: Profile,
+        Back: Back,
+        Withdraw: Withdraw,
+        WriteBack: Reserve,
     }
 }
 
@@ -537,5 +572,7 @@ messages! {
         LoadedUsable: LoadedUsable,
         Described: Described,
         LoadedAfter: LoadedAfter,
+        Loading: Loading,
+        Recall: Recall,
     }
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use weft_attach::{BLOCKS_PER_MESSAGE_MAX, Detach, Load, LoadAfter, LoadedAfter, Region, ToEngine, ToNode};
+use weft_attach::{
+    BLOCKS_PER_MESSAGE_MAX, Detach, Load, LoadAfter, LoadedAfter, Profile, Region, Reserve, ToEngine, ToNode,
+};
 use weft_types::{BlockHash, Contract, EndpointId, Incarnation, Owner};
 
 use crate::link::{ClientState, Link, node_micros};
@@ -50,10 +52,11 @@ pub struct AttachConfig {
 #[derive(Clone, Debug)]
 pub struct NodeClient {
     link: Arc<ArcSwapOption<Link>>,
-    state: Arc<ClientState>,
+    pub(crate) state: Arc<ClientState>,
     deadline: Duration,
     has_tails: bool,
-    owner: Owner,
+    pub(crate) owner: Owner,
+    is_writing_back: bool,
     stop: CancellationToken,
     _stop_when_dropped: Arc<DropGuard>,
 }
@@ -95,7 +98,16 @@ impl NodeClient {
         tokio::spawn(supervise(config, Arc::clone(&state), Arc::downgrade(&link), stop.clone()));
         let guard = Arc::new(stop.clone().drop_guard());
         _ = tokio::time::timeout(IDENTIFIED_WAIT, state.identity.settled()).await;
-        Ok(Self { link, state, deadline, has_tails, owner: Owner::NOBODY, stop, _stop_when_dropped: guard })
+        Ok(Self {
+            link,
+            state,
+            deadline,
+            has_tails,
+            owner: Owner::NOBODY,
+            is_writing_back: false,
+            stop,
+            _stop_when_dropped: guard,
+        })
     }
 
     /// The same attachment, for blocks of this owner, to which their memory is accounted. Without this call, blocks
@@ -103,6 +115,20 @@ impl NodeClient {
     #[must_use]
     pub fn of(&self, owner: Owner) -> Self {
         Self { owner, ..self.clone() }
+    }
+
+    /// The same attachment, whose stores are write-backs of [backed](Self::back) blocks.
+    #[must_use]
+    pub fn writing_back(&self) -> Self {
+        Self { is_writing_back: true, ..self.clone() }
+    }
+
+    /// Tells this daemon and each later one what the engine is like. Never blocks.
+    pub fn set_profile(&self, profile: Profile) {
+        *self.state.profile.lock() = profile;
+        if let Some(link) = self.link() {
+            link.send_profile();
+        }
     }
 
     /// Whether the daemon can be used now.
@@ -115,7 +141,7 @@ impl NodeClient {
     /// is an empty answer. Requests at most the first 16,384 blocks of a prefix.
     pub async fn load(&self, blocks: &[BlockHash], deadline: Duration) -> Vec<LoadedBlock> {
         let Some(link) = self.live().filter(|_| !blocks.is_empty()) else { return Vec::new() };
-        match link.call(&ToNode::Load(self.load_of(blocks, deadline)), deadline).await {
+        match link.load(&ToNode::Load(self.load_of(blocks, deadline)), deadline).await {
             Some(ToEngine::Loaded(loaded)) => LoadedBlock::run(&link, loaded.blocks, blocks.len()),
             _ => Vec::new(),
         }
@@ -130,7 +156,7 @@ impl NodeClient {
         let Some(link) = self.live().filter(|link| link.version() >= TAILS_SINCE) else {
             return LoadedPrefix::default();
         };
-        match link.call(&ToNode::LoadUsable(self.load_of(blocks, deadline)), deadline).await {
+        match link.load(&ToNode::LoadUsable(self.load_of(blocks, deadline)), deadline).await {
             Some(ToEngine::LoadedUsable(loaded)) => LoadedPrefix::new(&link, loaded, blocks.len()),
             _ => LoadedPrefix::default(),
         }
@@ -146,12 +172,12 @@ impl NodeClient {
             return whole;
         };
         let request = LoadAfter { load: self.load_of(blocks, deadline), skip: u32::try_from(skip).unwrap_or(u32::MAX) };
-        match link.call(&ToNode::LoadAfter(request), deadline).await {
-            Some(ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room })) => LoadedPrefix {
-                stored: stored as usize,
-                has_room,
-                ..LoadedPrefix::new(&link, hit, blocks.len().saturating_sub(skip))
-            },
+        match link.load(&ToNode::LoadAfter(request), deadline).await {
+            Some(ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room, wants_backing })) => {
+                self.state.backing.is_wanted.store(wants_backing, Ordering::Relaxed);
+                let hit = LoadedPrefix::new(&link, hit, blocks.len().saturating_sub(skip));
+                LoadedPrefix { stored: stored as usize, has_room, ..hit }
+            }
             _ => LoadedPrefix::default(),
         }
     }
@@ -203,9 +229,16 @@ impl NodeClient {
     }
 
     async fn store_by(&self, blocks: &[BlockHash], fill: &mut Fill<'_>) -> Stored {
-        match self.live().filter(|link| !link.is_ending()) {
-            Some(link) => store::store(&link, self.owner, blocks, fill, self.deadline).await,
-            None => Stored { refused: blocks.len(), ..Stored::default() },
+        let write_back = |blocks| ToNode::WriteBack(Reserve { blocks, owner: self.owner });
+        match self.live() {
+            // A node that drains still takes these, to hand them over.
+            Some(link) if self.is_writing_back && link.takes_profile() => {
+                store::store(&link, &write_back, blocks, fill, self.deadline).await
+            }
+            Some(link) if !link.is_ending() => {
+                store::store(&link, &store::of(self.owner), blocks, fill, self.deadline).await
+            }
+            _ => Stored { refused: blocks.len(), ..Stored::default() },
         }
     }
 

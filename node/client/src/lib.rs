@@ -18,6 +18,7 @@
 //! - policy: the engine decides what to store and when to load.
 
 mod announce;
+mod backing;
 mod client;
 mod device;
 mod error;
@@ -42,4 +43,4 @@ pub use loaded::{LoadedBlock, LoadedPrefix};
 pub use off::report_off;
 pub use store::Stored;
 pub use tier_feed::{TierEvent, TierFeed};
-pub use weft_attach::{Description, Identity, Region, Serving, Source as LoadSource, UnidentifiedReason};
+pub use weft_attach::{Description, Identity, Profile, Region, Serving, Source as LoadSource, UnidentifiedReason};

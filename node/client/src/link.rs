@@ -18,10 +18,11 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_attach::{
     AttachmentId, BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Frame, FrameError, FrameReader, Hello, Join, LoadedAfter,
-    OLDEST, Prefill, Region, Release, ReservedBlock, SlotRef, SocketReader, SocketWriter, ToEngine, ToNode, Welcome,
-    recv_with_descriptors, send_with_descriptors, split,
+    OLDEST, Prefill, Profile, Region, Release, ReservedBlock, SlotRef, SocketReader, SocketWriter, ToEngine, ToNode,
+    Welcome, recv_with_descriptors, send_with_descriptors, split,
 };
 
+use crate::backing::Backing;
 use crate::client::AttachConfig;
 use crate::device::DeviceTier;
 use crate::error::AttachError;
@@ -39,6 +40,9 @@ const CALLS_MAX: usize = 1024;
 /// the region, for at most 5 s, and waits up to 2 s for metadata.
 const WELCOME_WAIT: Duration = Duration::from_secs(10);
 
+/// Oldest version of the socket's protocol that has profiles and backed blocks.
+const PROFILE_SINCE: u16 = 6;
+
 /// State that outlives the link to a daemon, and is used for the next one.
 #[derive(Debug, Default)]
 pub(crate) struct ClientState {
@@ -50,6 +54,9 @@ pub(crate) struct ClientState {
     pub(crate) changed: Notify,
     /// Prompt tokens per second that the engine computes; 0 if unknown.
     pub(crate) prefill: AtomicU32,
+    /// What the engine is like, which is reported to each new daemon.
+    pub(crate) profile: Mutex<Profile>,
+    pub(crate) backing: Backing,
     /// The revision of the engine's weights, which is reported to each new daemon.
     pub(crate) revision: Mutex<Revision>,
     /// The engine's identity, which is reported to each new daemon.
@@ -128,6 +135,8 @@ impl Link {
         tokio::spawn(Arc::clone(&link).read(read));
         tokio::spawn(Arc::clone(&link).write());
         link.send_prefill();
+        link.send_profile();
+        state.backing.report(&link);
         link
     }
 
@@ -169,6 +178,31 @@ impl Link {
     /// Sends a request, and waits for its answer. `None` if there is none in time.
     pub(crate) async fn call(&self, request: &ToNode, deadline: Duration) -> Option<ToEngine> {
         self.start_call(request)?.within(deadline).await
+    }
+
+    /// As [`Link::call`]. If loads are extended, the node ends them, and the deadline only ends the wait for a silent one.
+    pub(crate) async fn load(&self, request: &ToNode, deadline: Duration) -> Option<ToEngine> {
+        let call = self.start_call(request)?;
+        let is_extended = self.takes_profile() && self.state.profile.lock().extends_loads;
+        if is_extended { call.until_silent_for(deadline).await } else { call.within(deadline).await }
+    }
+
+    /// When something last arrived from the daemon.
+    pub(crate) fn last_received(&self) -> Instant {
+        self.silence.lock().last_received
+    }
+
+    /// Whether the node knows of profiles and backed blocks.
+    pub(crate) fn takes_profile(&self) -> bool {
+        self.version >= PROFILE_SINCE
+    }
+
+    /// Reports what the engine is like, if it has said so.
+    pub(crate) fn send_profile(&self) {
+        let profile = *self.state.profile.lock();
+        if self.takes_profile() && profile != Profile::default() {
+            self.send(&ToNode::Profile(profile));
+        }
     }
 
     /// Sends a request, and returns its future answer. `None` if it could not be sent.
@@ -300,13 +334,16 @@ impl Link {
             }
             return Ok(());
         }
-        if let ToEngine::Identified(answer) = message {
-            self.state.identity.answer(answer);
-            return Ok(());
-        }
-        let waiting = self.calls.lock().waiting.remove(&frame.call).ok_or_else(unexpected)?;
-        if let Err(answer) = waiting.send(message) {
-            self.undo(&answer);
+        match message {
+            ToEngine::Identified(answer) => self.state.identity.answer(answer),
+            ToEngine::Recall(recall) => self.state.backing.recall(recall.blocks),
+            ToEngine::Loading(_) => {}
+            answer => {
+                let waiting = self.calls.lock().waiting.remove(&frame.call).ok_or_else(unexpected)?;
+                if let Err(answer) = waiting.send(answer) {
+                    self.undo(&answer);
+                }
+            }
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use weft_attach::ToEngine;
 
 use crate::link::Link;
@@ -20,6 +20,21 @@ pub(crate) struct PendingCall<'a> {
 impl<'a> PendingCall<'a> {
     pub(crate) fn new(link: &'a Link, asked: Instant, receiver: oneshot::Receiver<ToEngine>) -> Self {
         Self { link, asked, receiver }
+    }
+
+    /// Waits for the answer. `None` if nothing at all arrives from the daemon for so long.
+    pub(crate) async fn until_silent_for(mut self, silence: Duration) -> Option<ToEngine> {
+        let mut since = self.asked;
+        loop {
+            if let Ok(answer) = timeout_at(since + silence, &mut self.receiver).await {
+                return answer.ok();
+            }
+            if self.link.last_received() <= since {
+                self.link.unanswered(since, silence);
+                return None;
+            }
+            since = self.link.last_received();
+        }
     }
 
     /// Waits for the answer. `None` if there is none in time.

@@ -30,7 +30,8 @@ pub(crate) async fn replace(
     let mut fill = |_: usize, slot: &mut [u8]| slot.copy_from_slice(content);
     loop {
         let makes_way = link.send(&ToNode::Replace(Replace { block: *block, checksum }));
-        let done = store(link, owner, slice::from_ref(block), &mut Fill::Each(&mut fill), deadline).await;
+        let done =
+            store(link, &crate::store::of(owner), slice::from_ref(block), &mut Fill::Each(&mut fill), deadline).await;
         if done.present == 0 {
             return done.stored == 1;
         }

@@ -16,7 +16,7 @@ const DOUBLINGS_MAX: u32 = 6;
 /// Tracks whether a daemon answers. The time is an argument of each function.
 #[derive(Debug)]
 pub(crate) struct Silence {
-    last_received: Instant,
+    pub(crate) last_received: Instant,
     paused_until: Option<Instant>,
     silences: u32,
 }

@@ -36,6 +36,14 @@ pub struct Stored {
 /// Writes the bytes of a batch, which is given by positions and their slots.
 type Together<'a> = dyn FnMut(&mut [(usize, &mut [u8])]) -> bool + Send + 'a;
 
+/// Makes the request for the slots of some blocks.
+type SlotRequest<'a> = dyn Fn(Vec<BlockHash>) -> ToNode + Sync + 'a;
+
+/// The request for new blocks of an owner.
+pub(crate) fn of(owner: Owner) -> impl Fn(Vec<BlockHash>) -> ToNode {
+    move |blocks| ToNode::Reserve(Reserve { blocks, owner })
+}
+
 /// The function that writes the bytes of the blocks.
 pub(crate) enum Fill<'a> {
     /// Writes one block per call.
@@ -70,7 +78,7 @@ impl Drop for Reservations<'_> {
 /// could have all of them.
 pub(crate) async fn store(
     link: &Arc<Link>,
-    owner: Owner,
+    request: &SlotRequest<'_>,
     blocks: &[BlockHash],
     fill: &mut Fill<'_>,
     deadline: Duration,
@@ -82,7 +90,7 @@ pub(crate) async fn store(
     for start in (0..fits).step_by(step) {
         let batch = start..(start + step).min(fits);
         extend(link, batch.end, start, || &blocks[..start]);
-        let Some(done) = store_batch(link, owner, blocks, batch, fill, deadline).await else { break };
+        let Some(done) = store_batch(link, request, blocks, batch, fill, deadline).await else { break };
         total.stored += done.stored;
         total.present += done.present;
         if done.refused > 0 {
@@ -121,14 +129,14 @@ fn put_in_order(link: &Link, chain: &[BlockHash]) {
 /// Stores a batch of the blocks. `None` if the daemon did not answer.
 async fn store_batch(
     link: &Arc<Link>,
-    owner: Owner,
+    request: &SlotRequest<'_>,
     blocks: &[BlockHash],
     batch: Range<usize>,
     fill: &mut Fill<'_>,
     deadline: Duration,
 ) -> Option<Stored> {
     let mut done = Stored::default();
-    let request = ToNode::Reserve(Reserve { blocks: blocks[batch.clone()].to_vec(), owner });
+    let request = request(blocks[batch.clone()].to_vec());
     let ToEngine::Reserved(reserved) = link.call(&request, deadline).await? else { return None };
     let mut reservations = Reservations { link, slots: granted(&reserved.blocks).collect() };
     let mut writers = Vec::with_capacity(reservations.slots.len());

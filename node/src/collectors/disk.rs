@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
+use prometheus::{Gauge, GaugeVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 use weft_types::when_asked;
 
 use crate::disk::{Disk, Drive, Phase};
@@ -21,6 +21,12 @@ when_asked! {
         drive_bytes: IntGaugeVec("weft_node_drive_bytes"; "drive"),
         /// Bytes written to a drive over the life of its store.
         drive_wear: IntGaugeVec("weft_node_drive_wear_bytes"; "drive"),
+        /// How many times as long a slow drive takes as the node's others; 1 if it is not slow.
+        drive_slowdown: GaugeVec("weft_node_drive_slowdown"; "drive"),
+        /// Bytes that may be written to all drives in a day; 0 without a limit.
+        budget: IntGauge("weft_node_disk_write_budget_bytes"),
+        /// Share of a day's budget that is left. Below a half, blocks are selected; at 0, only pinned ones are written.
+        balance: Gauge("weft_node_disk_write_balance"),
         /// Memory that the index of the tier takes.
         index: IntGauge("weft_node_disk_index_bytes"),
         /// Kind of I/O: 1 for direct I/O or for the page cache, while the tier is in use.
@@ -47,7 +53,10 @@ impl DiskWork {
         for each in Phase::ALL {
             self.phase.with_label_values(&[each.as_str()]).set(i64::from(each == phase));
         }
-        for drive in self.disk.drives() {
+        self.budget.set(saturating(self.disk.wear.bytes_per_day().unwrap_or(0)));
+        self.balance.set(self.disk.wear.budget().balance_days());
+        for (drive, slowdown) in self.disk.drives().iter().zip(self.disk.slowdowns()) {
+            self.drive_slowdown.with_label_values(&[drive.path().to_string_lossy()]).set(slowdown);
             self.count_drive(drive);
         }
         let direct = self.disk.tier().map(|drives| drives.each().iter().all(|tier| tier.is_direct()));

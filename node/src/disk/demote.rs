@@ -1,18 +1,20 @@
-//! The thread that writes to a drive: it takes what the arenas offer, applies the admission rule, and appends
-//! blocks in batches. At the end, it saves what is left (`save.rs`).
+//! The thread that writes to a drive: it takes its turn at what the arenas offer (`intake.rs`), and appends the blocks that
+//! wait for its drive in batches. At the end, it saves what is left (`save.rs`).
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use prometheus::Histogram;
 use weft_store::disk::format::Space;
-use weft_store::disk::{Admission, Candidate, DiskBlock, DiskWriter};
-use weft_store::{Arena, PinnedBlock};
+use weft_store::disk::{Candidate, DiskBlock, DiskWriter};
+use weft_store::{Arena, OfferedBlock, PinnedBlock};
 
-use super::Disk;
+use super::backlog::Admitted;
 use super::reads::WRITER;
 use super::wakeup::Duty;
+use super::{Disk, Intake};
 use crate::arenas::Arenas;
 use crate::metrics::{Demotions, advance};
 use crate::object::Objects;
@@ -38,7 +40,7 @@ const PINNED_SHARE: u64 = 8;
 /// What the writer threads need to move blocks from host memory to disk.
 pub(crate) struct Demotes {
     pub(crate) arenas: Arc<Arenas>,
-    pub(crate) admission: Mutex<Box<dyn Admission>>,
+    pub(crate) intake: Mutex<Intake>,
     pub(crate) metrics: Demotions,
     /// How long each batch takes.
     pub(crate) seconds: Histogram,
@@ -59,14 +61,20 @@ impl Demoter<'_> {
     pub(super) fn run(mut self) {
         let wakeup = &self.disk.wakeup;
         let mut failures = 0_u32;
+        let drive = &self.disk.drives[self.drive];
+        let mut is_idle = true;
+        self.note_room(1);
         while self.is_in_use() {
-            let duty = wakeup.wait(self.drive, LOOK_EVERY);
+            let duty = wakeup.wait(self.drive, if is_idle { LOOK_EVERY } else { Duration::ZERO });
             // A reader may have set the drive aside meanwhile.
             if duty == Duty::Stop || !self.is_in_use() {
                 break;
             }
             let faults = self.writer.tier().stats().faults();
-            if self.round(duty) {
+            let is_recorded = self.round(duty);
+            let written = self.next_batch().map(|batch| self.write(batch));
+            is_idle = written.is_none();
+            if is_recorded && written != Some(false) {
                 failures = 0;
                 continue;
             }
@@ -74,7 +82,9 @@ impl Demoter<'_> {
             let is_at_fault = self.writer.tier().stats().faults() > faults;
             failures = if is_at_fault { (failures + 1).min(FAILURES_COUNTED) } else { 1 };
             if self.is_in_use() {
+                drive.has_writer.store(false, Ordering::Relaxed);
                 wakeup.pause(self.drive, FAILED_PAUSE * failures);
+                drive.has_writer.store(true, Ordering::Relaxed);
             }
         }
         wakeup.leave(self.drive);
@@ -83,6 +93,7 @@ impl Demoter<'_> {
             if let Some(ending) = ending {
                 self.save(&ending);
             }
+            drive.has_writer.store(false, Ordering::Relaxed);
             self.write_tombstones();
         }
         if let Err(error) = self.writer.seal() {
@@ -95,9 +106,9 @@ impl Demoter<'_> {
         self.disk.drives[self.drive].tier().is_some()
     }
 
-    /// Looks after the drive, and writes one batch of each arena if it has the turn. Returns whether the device succeeded.
+    /// Looks after the drive, and takes the arenas' offers if it has the turn. Returns whether the device succeeded.
     fn round(&mut self, duty: Duty) -> bool {
-        let mut succeeded = self.write_tombstones();
+        let succeeded = self.write_tombstones();
         let arenas = &self.demotes.arenas;
         let tenants = arenas.tenants();
         let uses = self.disk.tier().map(|drives| drives.uses(&tenants)).unwrap_or_default();
@@ -105,60 +116,56 @@ impl Demoter<'_> {
         if duty != Duty::Offers {
             return succeeded;
         }
+        let mut intake = self.demotes.intake.lock();
         for arena in arenas.offering() {
-            if self.disk.wakeup.is_stopped() {
-                break;
-            }
-            let (offered, is_written) = self.demote(&arena, self.demotes.objects.as_deref());
-            succeeded &= is_written;
-            if offered > 0 {
+            if intake.take(self.disk, &arena, self.demotes.objects.as_deref()) > 0 {
                 self.disk.wakeup.wake();
             }
         }
-        // The lock keeps two writers from adding the same difference.
-        let _alone = self.demotes.admission.lock();
+        // Under the lock, which keeps two writers from adding the same difference.
         advance(&self.demotes.metrics.missed, arenas.evicted().missed);
         succeeded
     }
 
-    /// Most blocks of an arena in a batch.
-    pub(super) fn batch_blocks(&self, arena: &Arena) -> usize {
-        let geometry = arena.region().geometry();
-        let share = u64::from(geometry.slots) / PINNED_SHARE / self.disk.drives.len() as u64;
-        usize::try_from((BATCH_BYTES / geometry.block_bytes).min(share).clamp(1, BATCH_BLOCKS)).unwrap_or(1)
+    /// The next blocks for this drive, or else those of one that does not write.
+    pub(super) fn next_batch(&self) -> Option<Vec<Admitted>> {
+        let drives = &self.disk.drives;
+        let count = |first: &OfferedBlock| {
+            let slots = first.arena().map_or(u32::MAX, |arena| arena.region().geometry().slots);
+            let share = u64::from(slots) / PINNED_SHARE / drives.len() as u64;
+            usize::try_from((BATCH_BYTES / first.bytes).min(share).clamp(1, BATCH_BLOCKS)).unwrap_or(1)
+        };
+        let stranded = (0..drives.len()).filter(|other| !drives[*other].is_writing());
+        std::iter::once(self.drive).chain(stranded).find_map(|drive| self.disk.backlog.take(drive, count))
     }
 
-    /// Writes one batch of what an arena offers, and offers it to `objects`. While the drive has unused room, it takes
-    /// every block. Returns how many blocks were offered, and whether the device succeeded.
-    pub(super) fn demote(&mut self, arena: &Arc<Arena>, objects: Option<&Objects>) -> (usize, bool) {
+    /// Writes the blocks of a batch that are still in host memory. Returns whether the device succeeded.
+    pub(super) fn write(&mut self, batch: Vec<Admitted>) -> bool {
         let Self { disk, demotes, .. } = *self;
+        let Some(arena) = batch.first().and_then(|first| first.block.arena()) else { return true };
         let _descent = demotes.arenas.descent.read();
-        let offers = arena.offers(self.batch_blocks(arena));
-        let offered = offers.len();
-        if offered == 0 {
-            return (0, true);
-        }
-        let has_room = self.writer.has_unused_room(offered as u64 * arena.region().geometry().block_bytes);
-        let mut admitted = Vec::with_capacity(offered);
-        let mut claims = Vec::with_capacity(offered);
-        for (candidate, pinned) in offers {
-            if let Some(objects) = objects
-                && let Some(again) = arena.pin(&candidate.block)
-            {
-                objects.offer(arena, &candidate, again);
-            }
-            let Some(claim) = disk.claim(&candidate.block) else {
-                demotes.metrics.present.inc();
-                continue;
-            };
-            if has_room || demotes.admission.lock().admit(&candidate) {
-                admitted.push((candidate, pinned));
-                claims.push(claim);
-            } else {
-                demotes.metrics.unearned.inc();
+        self.note_room(batch.iter().map(|one| one.block.bytes).sum());
+        // A prompt is finished where it was begun, as long as another drive has room for what comes next.
+        let has_room =
+            disk.drives.iter().any(|drive| drive.is_writing() && drive.has_unused_room.load(Ordering::Relaxed));
+        let mut admitted = Vec::with_capacity(batch.len());
+        let mut claims = Vec::with_capacity(batch.len());
+        for Admitted { block, needs_unused_room, .. } in batch {
+            let Some(pinned) = block.pin() else { continue };
+            match disk.claim(&block.candidate.block) {
+                None => demotes.metrics.present.inc(),
+                Some(_) if needs_unused_room && !has_room => demotes.metrics.unearned.inc(),
+                Some(claim) => {
+                    admitted.push((block.candidate, pinned));
+                    claims.push(claim);
+                }
             }
         }
-        (offered, admitted.is_empty() || self.append(arena, admitted))
+        admitted.is_empty() || self.append(&arena, admitted)
+    }
+
+    fn note_room(&self, bytes: u64) {
+        self.disk.drives[self.drive].has_unused_room.store(self.writer.has_unused_room(bytes), Ordering::Relaxed);
     }
 
     /// Records removals on disk. Returns whether that succeeded.
@@ -179,7 +186,17 @@ impl Demoter<'_> {
     /// Runs a call that waits for the device. The other drives take the offers meanwhile.
     fn on_device<T>(&mut self, call: impl FnOnce(&mut DiskWriter) -> T) -> T {
         self.disk.wakeup.leave(self.drive);
-        self.disk.drives[self.drive].reads.watched(WRITER, || call(&mut self.writer))
+        let drive = &self.disk.drives[self.drive];
+        let before = self.writer.tier().stats();
+        let begun = Instant::now();
+        let outcome = drive.reads.watched(WRITER, || call(&mut self.writer));
+        let after = self.writer.tier().stats();
+        self.disk.wear.spend(after.written_bytes - before.written_bytes);
+        if after.stored_blocks > before.stored_blocks {
+            drive.write_speed.add(begun.elapsed(), after.written_bytes - before.written_bytes);
+        }
+        self.note_room(1);
+        outcome
     }
 
     fn append(&mut self, arena: &Arena, admitted: Vec<(Candidate, PinnedBlock)>) -> bool {

@@ -9,10 +9,25 @@ use parking_lot::RwLock;
 use weft_store::disk::{DiskStats, DiskTier};
 
 use super::reads::Reads;
+use super::speed::Speed;
 
 /// Failures of the device in a row after which it is set aside: 8. One bad sector costs its block; a device that is
 /// gone fails every time.
 const FAULTS_MAX: u64 = 8;
+
+/// Loads in a row that computed what a drive has, from which on it counts as too slow.
+const DECLINED_MAX: u64 = 8;
+
+/// A drive's part of `disk.size`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Part {
+    /// No more than its file system has.
+    pub(super) bytes: u64,
+    /// It is meant to fill that file system, and the size is reached all the same.
+    pub(crate) fills_drive: bool,
+    /// The drive was mounted at the last start, and is not now.
+    pub(crate) is_unmounted: bool,
+}
 
 /// A folder with a store of its own.
 pub(crate) struct Drive {
@@ -25,6 +40,13 @@ pub(crate) struct Drive {
     counted: AtomicU64,
     /// The last write failed.
     pub(super) refuses_writes: AtomicBool,
+    /// Its writer neither pauses nor has ended.
+    pub(super) has_writer: AtomicBool,
+    pub(super) has_unused_room: AtomicBool,
+    pub(crate) part: Part,
+    pub(super) read_speed: Speed,
+    pub(super) write_speed: Speed,
+    declined_loads: AtomicU64,
 }
 
 enum State {
@@ -67,7 +89,7 @@ impl Phase {
 }
 
 impl Drive {
-    pub(super) fn new(path: PathBuf, reads: Reads) -> Self {
+    pub(super) fn new(path: PathBuf, part: Part, reads: Reads) -> Self {
         Self {
             path,
             state: RwLock::new(State::Opening),
@@ -75,6 +97,12 @@ impl Drive {
             faults: AtomicU64::new(0),
             counted: AtomicU64::new(0),
             refuses_writes: AtomicBool::new(false),
+            has_writer: AtomicBool::new(true),
+            has_unused_room: AtomicBool::new(true),
+            part,
+            read_speed: Speed::default(),
+            write_speed: Speed::default(),
+            declined_loads: AtomicU64::new(0),
         }
     }
 
@@ -110,6 +138,24 @@ impl Drive {
             State::Open(..) => !self.reads.write_hangs() && !self.refuses_writes.load(Ordering::Relaxed),
             State::Aside(_) | State::Closed => false,
         }
+    }
+
+    /// Whether blocks that wait for it are written soon.
+    pub(super) fn is_writing(&self) -> bool {
+        self.has_writer.load(Ordering::Relaxed) && !self.reads.write_stalls() && self.tier().is_some()
+    }
+
+    /// Notes whether a load reads what the drive has, or leaves it to the engine.
+    pub(crate) fn note_load(&self, is_read: bool) {
+        match is_read {
+            true => self.declined_loads.store(0, Ordering::Relaxed),
+            false => _ = self.declined_loads.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+
+    /// Whether engines compute blocks sooner than it reads them.
+    pub(crate) fn is_slower_than_engines(&self) -> bool {
+        self.declined_loads.load(Ordering::Relaxed) >= DECLINED_MAX
     }
 
     /// Counters of the store, and how long it took to open; `None` while it is being opened.

@@ -12,15 +12,18 @@ use weft_store::disk::DiskTier;
 /// Threads that read from a drive: 16, the queue depth at which flash reaches its full speed with reads of whole blocks.
 pub(super) const READERS: usize = 16;
 
-/// Reads that may be queued: 1,024, two prefixes of 512 blocks. Beyond that, a load gets only what is in memory.
-const WAITING_MAX: usize = 1_024;
+/// Reads that may be queued: 16,384, what sixteen long loads ask for at a time. Beyond that, a load gets only what is in memory.
+const WAITING_MAX: usize = 16_384;
 
-/// A read that takes longer than this hangs: 2 s, a thousand times what flash needs, and as long as any load waits.
+/// A read that takes longer than this hangs: 2 s, a thousand times what flash needs, and as long as a load may stall.
 const HANGS_AFTER: Duration = Duration::from_secs(2);
 
 /// A write that takes longer than this hangs: 10 s, many times what a batch needs on a busy device. Reclaiming a
 /// segment may rewrite gigabytes first, so the time starts anew whenever something was written.
 const WRITE_HANGS_AFTER: Duration = Duration::from_secs(10);
+
+/// While a write takes longer than this, other drives take the blocks that wait for it.
+const WRITE_STALLS_AFTER: Duration = Duration::from_secs(1);
 
 /// Opening that takes longer than this hangs: 5 minutes. After a crash, it may have to read 16 GiB, the longest
 /// segment.
@@ -29,8 +32,12 @@ const OPENING_HANGS_AFTER: Duration = Duration::from_secs(300);
 /// Index of the writer thread, after those of the readers.
 pub(super) const WRITER: usize = READERS;
 
-/// A read to do; returns whether it succeeded.
-pub(super) type Job = Box<dyn FnOnce(&DiskTier) -> bool + Send>;
+/// A read to do.
+pub(super) struct Job {
+    pub(super) bytes: u64,
+    /// Returns whether it succeeded.
+    pub(super) run: Box<dyn FnOnce(&DiskTier) -> bool + Send>,
+}
 
 /// The sending end of the queue, and what its threads are doing.
 pub(super) struct Reads {
@@ -69,6 +76,11 @@ impl Reads {
     /// Whether the current write takes far too long.
     pub(super) fn write_hangs(&self) -> bool {
         self.any_exceeds(&self.begun[WRITER..], WRITE_HANGS_AFTER)
+    }
+
+    /// Whether the current write takes too long for other blocks to wait.
+    pub(super) fn write_stalls(&self) -> bool {
+        self.any_exceeds(&self.begun[WRITER..], WRITE_STALLS_AFTER)
     }
 
     /// Updates how many bytes were written in all. If there are more than before, the current write does not hang.
@@ -135,6 +147,7 @@ mod tests {
 
     use super::*;
     use crate::disk::start::options;
+    use crate::disk::tests::PART;
     use crate::disk::{Drive, Phase};
 
     #[test]
@@ -181,7 +194,7 @@ mod tests {
             let device = Arc::new(FileDevice::open(folder.path()).unwrap());
             let (tier, _writer) =
                 DiskTier::open(device, options(size, "n1".parse().unwrap()), Box::new(|| {})).unwrap();
-            let drive = Drive::new(folder.path().into(), reads);
+            let drive = Drive::new(folder.path().into(), PART, reads);
             drive.open(tier, Duration::ZERO);
             drive.takes_offers()
         };
@@ -193,7 +206,7 @@ mod tests {
         let phase_after = |time: Duration| {
             let (mut reads, _queue) = Reads::new();
             reads.clock = Instant::now() - time;
-            Drive::new("/drive".into(), reads).phase()
+            Drive::new("/drive".into(), PART, reads).phase()
         };
         assert_eq!([OPENING_HANGS_AFTER / 2, OPENING_HANGS_AFTER].map(phase_after), [Phase::Opening, Phase::Hangs]);
     }

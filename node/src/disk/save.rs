@@ -1,6 +1,5 @@
 //! The last writes of a node that stops: the blocks that would be lost with its memory, such as all values of the Redis
-//! port. First come those that the admission rule accepts, as it does when blocks leave host memory. All others follow
-//! while the disk has unused room: they evict none that have proved useful.
+//! port. They are admitted as if they were about to be evicted, the most valuable first.
 //!
 //! Blocks of attached engines are left out: the engines keep their memory for the next daemon.
 
@@ -20,12 +19,17 @@ use super::open_drives::OpenDrives;
 /// for sealing the last segment, of up to a GiB.
 const WRITES_SHARE: (u32, u32) = (3, 4);
 
+/// Pause of a writer that waits for the others: it takes their blocks if they fail.
+const IDLE_PAUSE: Duration = Duration::from_millis(1);
+
 /// What a node that stops has to save.
 pub(super) struct Ending {
     /// The most valuable ones first.
     arenas: Vec<Arc<Arena>>,
     until: Instant,
     saved: Mutex<Saved>,
+    /// Blocks that were written when the arenas last offered their rest; `None` before the first time.
+    offered_at: Mutex<Option<u64>>,
 }
 
 /// What all drives together have saved.
@@ -41,9 +45,8 @@ struct Saved {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 enum End {
     #[default]
-    Done,
-    /// Only for blocks that the admission rule did not accept.
-    NoUnusedRoom,
+    Declined,
+    Refused,
     Full,
     Late,
     Failed,
@@ -53,7 +56,12 @@ impl Ending {
     /// `within`: the time that the stop has.
     pub(super) fn new(arenas: Vec<Arc<Arena>>, within: Duration) -> Self {
         let (share, whole) = WRITES_SHARE;
-        Self { arenas, until: Instant::now() + within / whole * share, saved: Mutex::default() }
+        Self {
+            arenas,
+            until: Instant::now() + within / whole * share,
+            saved: Mutex::default(),
+            offered_at: Mutex::default(),
+        }
     }
 
     /// Logs how much was saved to these drives, and how much is lost.
@@ -67,7 +75,7 @@ impl Ending {
         }
         if lost == 0 {
             tracing::info!(saved, %bytes, "saved all of host memory that ends with this process to the disk tier");
-        } else if end == End::NoUnusedRoom {
+        } else if end == End::Declined {
             tracing::info!(saved, %bytes, lost, "saved a part of host memory to the disk tier: {end}");
         } else {
             tracing::warn!(saved, %bytes, lost, "saved only a part of host memory to the disk tier: {end}");
@@ -82,10 +90,7 @@ impl Demoter<'_> {
         // There is little time, and flash is faster than one thread that compresses.
         self.writer.set_compression(Compression::Never);
         let before = self.writer.tier().stats();
-        let end = match self.save_admitted(ending) {
-            End::Done => self.save_others(ending),
-            end => end,
-        };
+        let end = self.save_all(ending);
         let now = self.writer.tier().stats();
         let mut saved = ending.saved.lock();
         saved.blocks += now.stored_blocks - before.stored_blocks;
@@ -93,69 +98,57 @@ impl Demoter<'_> {
         saved.end = saved.end.max(end);
     }
 
-    /// Saves what nobody has requested yet.
-    fn save_others(&mut self, ending: &Ending) -> End {
-        for arena in &ending.arenas {
-            arena.tier().offer_rest(true);
-            loop {
-                if Instant::now() >= ending.until {
-                    return End::Late;
-                }
-                if !self.writer.has_unused_room(self.batch_bytes(arena)) {
-                    return End::NoUnusedRoom;
-                }
-                match self.demote(arena, None) {
-                    (_, false) => return End::Failed,
-                    (0, true) => break,
-                    _ => {}
-                }
-            }
-        }
-        End::Done
-    }
-
-    fn save_admitted(&mut self, ending: &Ending) -> End {
+    fn save_all(&mut self, ending: &Ending) -> End {
         let begun = self.writer.next_segment();
-        loop {
-            let stored = self.writer.tier().stats().stored_blocks;
-            for arena in &ending.arenas {
-                arena.tier().offer_rest(false);
-                loop {
-                    if Instant::now() >= ending.until {
-                        return End::Late;
-                    }
-                    // The last blocks would replace the first ones, which are worth more.
-                    if !self.writer.has_room(begun, self.batch_bytes(arena)) {
-                        return End::Full;
-                    }
-                    match self.demote(arena, None) {
-                        (_, false) => return End::Failed,
-                        (0, true) => break,
-                        _ => {}
-                    }
+        let refused = self.demotes.metrics.refused.get();
+        while Instant::now() < ending.until {
+            let Some(batch) = self.next_batch() else {
+                if !self.take_rest(ending) {
+                    return if self.demotes.metrics.refused.get() > refused { End::Refused } else { End::Declined };
                 }
+                std::thread::sleep(IDLE_PAUSE);
+                continue;
+            };
+            // The last blocks would replace the first ones, which are worth more.
+            if !self.writer.has_room(begun, batch.iter().map(|one| one.block.bytes).sum()) {
+                return End::Full;
             }
-            // Clients of the Redis port may have set values meanwhile: look again.
-            if self.writer.tier().stats().stored_blocks == stored {
-                return End::Done;
+            if !self.write(batch) {
+                return End::Failed;
             }
         }
+        End::Late
     }
 
-    /// Most bytes that the next batch of an arena has.
-    fn batch_bytes(&self, arena: &Arena) -> u64 {
-        let blocks = arena.tier().held().complete.min(self.batch_blocks(arena));
-        blocks as u64 * arena.region().geometry().block_bytes
+    /// Takes further blocks from the arenas. Returns whether any drive has something left to write.
+    fn take_rest(&self, ending: &Ending) -> bool {
+        let mut intake = self.demotes.intake.lock();
+        let mut offered_at = ending.offered_at.lock();
+        if offered_at.is_some() && ending.arenas.iter().any(|arena| intake.take(self.disk, arena, None) > 0) {
+            return true;
+        }
+        if offered_at.is_some() && self.disk.backlog.bytes() > 0 {
+            return true;
+        }
+        // Clients of the Redis port may have set values while others were written: look again.
+        let before = offered_at.replace(self.demotes.metrics.stored.get());
+        if before == *offered_at {
+            return false;
+        }
+        for arena in &ending.arenas {
+            arena.tier().offer_rest(before.is_none());
+        }
+        true
     }
 }
 
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Done => "it refused the rest: the blocks are too large, or their tenant was removed",
+            Self::Refused => "it refused the rest: the blocks are too large, or their tenant was removed",
             Self::Late => "there was no time for the rest; `--drain` gives more",
             Self::Full => "it has no room for the rest; `disk.size` gives more",
-            Self::NoUnusedRoom => "the rest was never requested, and the disk is full of blocks that were",
+            Self::Declined => "drives of peers have the rest, or `disk.admission` or `disk.write_budget` leaves it out",
             Self::Failed => "its device failed; check the device and the kernel's log",
         })
     }

@@ -1,7 +1,7 @@
 //! Starts the disk tier, each drive on a thread of its own. The node waits until the folders were opened, so that a wrong
 //! configuration fails the start, but it does not wait for a device that hangs, and starts without one that fails.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -18,8 +18,11 @@ use weft_store::disk::{
 use weft_types::{ByteSize, NodeId};
 
 use super::demote::{Demoter, Demotes};
+use super::drive::Part;
+use super::mounts;
+use super::parts::{bytes_per_day, divide, share};
 use super::reads::{self, READERS, Reads};
-use super::{Disk, Drive, Wakeup};
+use super::{Disk, Drive, DriveRecord, Wakeup, Wear};
 use crate::admission;
 use crate::arenas::beside_the_worker;
 use crate::config::DiskConfig;
@@ -39,6 +42,7 @@ pub(super) type Open = Box<dyn FnOnce() -> Result<Arc<dyn Device>, DiskFault> + 
 /// A drive that is still to be opened.
 pub(super) struct Folder {
     pub(super) path: PathBuf,
+    pub(super) part: Part,
     pub(super) open: Open,
     pub(super) options: DiskOptions,
 }
@@ -56,6 +60,17 @@ pub enum DiskFault {
         #[source]
         source: FileDeviceError,
     },
+    /// The folder would be created on the file system below a drive.
+    #[error(
+        "the drive of {} is not mounted: mount it. If the folder is meant to be on the file system that is there now, stop \
+         the node and delete {}", path.display(), record.display()
+    )]
+    NotMounted {
+        /// The folder, as configured.
+        path: PathBuf,
+        /// The file that says where it was.
+        record: PathBuf,
+    },
     /// The folder belongs to another cluster.
     #[error(transparent)]
     Owner(OwnerFault),
@@ -71,7 +86,9 @@ impl DiskFault {
     /// Whether the device failed or became read-only, which a running node survives, too. Anything else is for the
     /// operator to configure.
     pub(super) fn is_of_device(&self) -> bool {
-        let Self::Folder { path, source: FileDeviceError::Io { source, .. } } = self else { return false };
+        let Self::Folder { path, source: FileDeviceError::Io { source, .. } } = self else {
+            return matches!(self, Self::NotMounted { .. });
+        };
         match Errno::from_io_error(source) {
             Some(Errno::IO) => true,
             // Without such a folder, the path is wrong: it leads to a file system that is read-only on purpose.
@@ -112,7 +129,7 @@ pub(crate) struct Owners {
 /// Starts the tier's threads, which end with the node. The indexes of all drives together may take `index_memory`.
 /// `changed` is called whenever there is something to report.
 pub(crate) async fn start(
-    config: &DiskConfig,
+    (config, state_dir): (&DiskConfig, &Path),
     Owners { node, cluster, keys }: Owners,
     index_memory: u64,
     wakeup: Arc<Wakeup>,
@@ -120,13 +137,25 @@ pub(crate) async fn start(
     changed: Arc<dyn Fn() + Send + Sync>,
     tasks: &Tasks,
 ) -> Result<Arc<Disk>, DiskFault> {
-    let blocks_max = index_memory / INDEXED_BYTES / config.path.len() as u64;
+    let file = DriveRecord::file(state_dir);
+    let mut record = DriveRecord::read(&file);
+    let found = mounts::survey(&config.path, state_dir).await;
+    let parts = divide(config, &found, &record);
     let mut folders = Vec::new();
-    for path in config.path.iter() {
-        let options = DiskOptions { keys: keys.clone(), blocks_max, ..options(size_of_each(config), node.clone()) };
+    record.mounts.retain(|path, _| config.path.contains(path));
+    for ((path, found), part) in config.path.iter().zip(&found).zip(parts.iter().copied()) {
+        if let Some(found) = found.as_ref().filter(|_| !part.is_unmounted) {
+            record.mounts.insert(path.clone(), found.mount.clone());
+        }
+        let unmounted = part.is_unmounted.then(|| DiskFault::NotMounted { path: path.clone(), record: file.clone() });
+        let blocks_max = share(index_memory / INDEXED_BYTES, &part, &parts);
+        // The store of a small drive grows until its file system is full.
+        let size = size_of_each(config).max(ByteSize::from_bytes(part.bytes));
+        let options = DiskOptions { keys: keys.clone(), blocks_max, ..options(size, node.clone()) };
         let place = HostPlace::disk(path);
         let cluster = cluster.clone();
         let open = move || {
+            unmounted.map_or(Ok(()), Err)?;
             // Before the lock, which a daemon of another cluster may hold.
             cluster.check(&place).map_err(|fault| owner_fault(&place, fault))?;
             let device = FileDevice::open(place.path())
@@ -134,9 +163,13 @@ pub(crate) async fn start(
             cluster.claim(&place).map_err(|fault| owner_fault(&place, fault))?;
             Ok(Arc::new(device) as Arc<dyn Device>)
         };
-        folders.push(Folder { path: path.clone(), open: Box::new(open), options });
+        folders.push(Folder { path: path.clone(), part, open: Box::new(open), options });
     }
-    run(config.size, folders, wakeup, demotes, changed, tasks).await
+    let wear = Wear::new(record.budget(), bytes_per_day(config, &found, &parts));
+    let disk = run(config.size, wear, folders, wakeup, demotes, changed, tasks).await?;
+    let worn = Arc::clone(&disk);
+    tasks.tracker.spawn(record.keep_saved(file, move || worn.wear.budget(), tasks.stop.clone()));
+    Ok(disk)
 }
 
 /// A device that fails may do so when the owner of the folder is read.
@@ -166,6 +199,7 @@ pub(super) fn options(size: ByteSize, owner: NodeId) -> DiskOptions {
 /// Starts the threads, and waits until each folder is open, or has failed to. Does not wait for one that hangs.
 pub(super) async fn run(
     capacity: ByteSize,
+    wear: Wear,
     folders: Vec<Folder>,
     wakeup: Arc<Wakeup>,
     demotes: Demotes,
@@ -176,10 +210,10 @@ pub(super) async fn run(
     let mut queues = Vec::new();
     for folder in &folders {
         let (reads, queue) = Reads::new();
-        drives.push(Drive::new(folder.path.clone(), reads));
+        drives.push(Drive::new(folder.path.clone(), folder.part, reads));
         queues.push(queue);
     }
-    let disk = Arc::new(Disk::new(capacity, drives, wakeup, changed));
+    let disk = Arc::new(Disk::new(capacity, wear, drives, wakeup, changed));
     // Each thread holds a sender. Nothing is ever sent: the receiver notices when all of them are dropped.
     let (alive, mut gone) = mpsc::channel::<()>(1);
     let stopped = Arc::clone(&disk);
@@ -239,14 +273,18 @@ fn read(disk: &Disk, drive: usize, queue: &reads::Queue, reader: usize) {
     while let Some(job) = reads::next(queue) {
         // Without a store, the job is dropped, which wakes whatever waits for it.
         let Some(tier) = disk.drives[drive].tier() else { continue };
-        let went_well = disk.drives[drive].reads.watched(reader, || job(&tier));
+        let begun = Instant::now();
+        let went_well = disk.drives[drive].reads.watched(reader, || (job.run)(&tier));
+        if went_well {
+            disk.drives[drive].read_speed.add(begun.elapsed(), job.bytes);
+        }
         disk.judge(drive, &tier, went_well);
     }
 }
 
 /// Opens a drive and writes to it. An error of the folder is sent to `failed`, or logged if nobody waits for it any more.
 fn write(disk: &Disk, drive: usize, folder: Folder, demotes: &Demotes, failed: oneshot::Sender<DiskFault>) {
-    let Folder { path, open, options } = folder;
+    let Folder { path, open, options, .. } = folder;
     let _in_logs = tracing::error_span!("drive", path = %path.display()).entered();
     let begun = Instant::now();
     let opened = open().and_then(|device| {

@@ -15,13 +15,13 @@ use tokio::time::Instant;
 use weft_attach::Source;
 use weft_service::testing::in_time;
 use weft_store::MemoryBudget;
-use weft_store::disk::{Admission, AdmitAll, Device, FileDevice, FileDeviceError, SeenTwice};
+use weft_store::disk::{Admission, AdmissionRule, Device, FileDevice, FileDeviceError, Placement, WriteBudget};
 use weft_types::Owner;
 
 use super::*;
 use crate::arenas::{ArenaLease, Arenas};
 use crate::clear::{ClearRequest, ClearResponse, Dropped, drop_blocks};
-use crate::fetch::{FetchTimeouts, Fetcher, Limits};
+use crate::fetch::{Fetcher, Limits};
 use crate::fixtures::{BLOCK_BYTES, LONG, bytes_of, contract, prefix, store};
 use crate::limits::shortfalls;
 use crate::metrics::Metrics;
@@ -30,6 +30,8 @@ use crate::tiers::Tiers;
 
 /// Short, for waits that are expected to time out.
 const SHORT: Duration = Duration::from_millis(50);
+
+pub(super) const PART: drive::Part = drive::Part { bytes: 16 << 20, fills_drive: false, is_unmounted: false };
 
 /// Files that can be made to fail or to hang.
 #[derive(Debug)]
@@ -151,12 +153,12 @@ impl World {
 
     /// 2 MiB of memory, 85 slots; 16 MiB of disk, which admits every block, and is opened once `before` has succeeded.
     async fn begin(mode: u8, before: impl FnOnce() -> Result<(), DiskFault> + Send + 'static) -> Self {
-        Self::with(mode, Box::new(AdmitAll), before).await
+        Self::with(mode, AdmissionRule::All, before).await
     }
 
     async fn with(
         mode: u8,
-        admission: Box<dyn Admission>,
+        admission: AdmissionRule,
         before: impl FnOnce() -> Result<(), DiskFault> + Send + 'static,
     ) -> Self {
         Self::of_drives(&Arc::new(tempfile::tempdir().unwrap()), mode, admission, vec![(0, Box::new(before))]).await
@@ -165,17 +167,12 @@ impl World {
     /// With the drives of these numbers in a folder, each of 16 MiB.
     async fn on(folder: &Arc<TempDir>, drives: &[u8]) -> Self {
         let drives = drives.iter().map(|drive| (*drive, Box::new(|| Ok(())) as Before)).collect();
-        let world = Self::of_drives(folder, WORKS, Box::new(AdmitAll), drives).await;
+        let world = Self::of_drives(folder, WORKS, AdmissionRule::All, drives).await;
         until(|| world.disk.phase() == Phase::Open).await;
         world
     }
 
-    async fn of_drives(
-        folder: &Arc<TempDir>,
-        mode: u8,
-        admission: Box<dyn Admission>,
-        drives: Vec<(u8, Before)>,
-    ) -> Self {
+    async fn of_drives(folder: &Arc<TempDir>, mode: u8, admission: AdmissionRule, drives: Vec<(u8, Before)>) -> Self {
         let size = ByteSize::from_mib(16);
         let mut devices = Vec::new();
         let mut folders = Vec::new();
@@ -186,7 +183,12 @@ impl World {
             let device = Arc::new(FlakyDevice { files, mode: AtomicU8::new(mode), hangs, goes_on: Condvar::new() });
             devices.push(Arc::clone(&device));
             let open = Box::new(move || before().map(|()| device as Arc<dyn Device>));
-            folders.push(start::Folder { path, open, options: start::options(size, "n1".parse().unwrap()) });
+            folders.push(start::Folder {
+                path,
+                part: PART,
+                open,
+                options: start::options(size, "n1".parse().unwrap()),
+            });
         }
         let wakeup = Arc::new(Wakeup::new(folders.len()));
         let memory = ByteSize::from_mib(2);
@@ -196,15 +198,30 @@ impl World {
         let tasks = Tasks::default();
         let demotes = Demotes {
             arenas: Arc::clone(&arenas),
-            admission: Mutex::new(admission),
+            intake: Mutex::new(Intake {
+                admission: Admission::new(admission, 1024),
+                placement: Placement::new(folders.len(), 2),
+                memories: 8,
+                metrics: metrics.demotions.clone(),
+            }),
             metrics: metrics.demotions.clone(),
             seconds: metrics.operations.disk_write.clone(),
             objects: None,
         };
-        let disk = start::run(size, folders, wakeup, demotes, Arc::new(|| {}), &tasks).await.unwrap();
+        let disk = start::run(
+            size,
+            Wear::new(WriteBudget::new(1.0), Vec::new()),
+            folders,
+            wakeup,
+            demotes,
+            Arc::new(|| {}),
+            &tasks,
+        )
+        .await
+        .unwrap();
         let lease = arenas.attach(&contract(BLOCK_BYTES), &[]).unwrap();
         arenas.ready(&lease).await;
-        let timeouts = FetchTimeouts { fetch: LONG, lookup: LONG, pause: LONG };
+        let timeouts = crate::fixtures::TIMEOUTS;
         let tracker = tasks.tracker.clone();
         let fetcher = Fetcher::new(Some(Arc::clone(&disk)), None, None, timeouts, metrics.clone(), tracker);
         let device = Arc::clone(&devices[0]);
@@ -520,7 +537,7 @@ async fn a_node_that_stops_saves_what_is_only_in_memory_while_there_is_time() {
 
 #[tokio::test]
 async fn a_node_that_stops_saves_what_nobody_requested_if_that_evicts_nothing() {
-    let world = World::with(WORKS, Box::new(SeenTwice::new(1024)), || Ok(())).await;
+    let world = World::with(WORKS, AdmissionRule::SeenTwice, || Ok(())).await;
     until(|| world.disk.phase() == Phase::Open).await;
     let tier = world.disk.tier().unwrap();
     let on_disk = |blocks: &[BlockHash]| blocks.iter().filter(|block| tier.contains(block)).count();
@@ -542,7 +559,7 @@ async fn a_node_that_stops_saves_what_nobody_requested_if_that_evicts_nothing() 
     world.end().await;
     assert_eq!((on_disk(unread), on_disk(&all[..used])), (0, kept), "full");
 
-    let world = World::with(WORKS, Box::new(SeenTwice::new(1024)), || Ok(())).await;
+    let world = World::with(WORKS, AdmissionRule::SeenTwice, || Ok(())).await;
     until(|| world.disk.phase() == Phase::Open).await;
     let tier = world.disk.tier().unwrap();
     store(&world.lease, unread);
@@ -565,7 +582,7 @@ async fn a_node_that_stops_does_not_wait_for_a_device_that_refuses_writes() {
 
 #[tokio::test]
 async fn blocks_that_nobody_requested_are_written_until_the_disk_is_full() {
-    let world = World::with(WORKS, Box::new(SeenTwice::new(1024)), || Ok(())).await;
+    let world = World::with(WORKS, AdmissionRule::SeenTwice, || Ok(())).await;
     let demotions = &world.metrics.demotions;
     let mut blocks = prefix(100_000).into_iter();
     while demotions.unearned.get() == 0 {

@@ -1,7 +1,7 @@
 //! Wakes the drives' writers, and has them take turns at what the arenas offer.
 //!
-//! Writers that have nothing to write stand in line. The first takes the next batch, and leaves the line until that is
-//! written. So drives of equal speed get equally much, a slow one gets less, and one that hangs gets nothing.
+//! Writers that have nothing to write stand in line, and the first one divides the offers among all. So a drive that hangs
+//! holds up no other.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -21,8 +21,8 @@ struct State {
     line: VecDeque<usize>,
     /// The arenas may have something to offer.
     is_offered: bool,
-    /// By drive: there may be removals to record.
-    has_removals: Vec<bool>,
+    /// By drive: there may be blocks to write, or removals to record.
+    has_work: Vec<bool>,
     is_stopped: bool,
 }
 
@@ -39,7 +39,7 @@ pub(super) enum Duty {
 impl Wakeup {
     /// For so many drives.
     pub(crate) fn new(drives: usize) -> Self {
-        let state = State { has_removals: vec![false; drives], ..State::default() };
+        let state = State { has_work: vec![false; drives], ..State::default() };
         Self { state: Mutex::new(state), changed: std::iter::repeat_with(Condvar::new).take(drives).collect() }
     }
 
@@ -52,9 +52,9 @@ impl Wakeup {
         }
     }
 
-    /// Wakes all writers, to record removals.
+    /// Wakes all writers, to look after their drives.
     pub(super) fn wake_all(&self) {
-        self.state.lock().has_removals.fill(true);
+        self.state.lock().has_work.fill(true);
         self.notify_all();
     }
 
@@ -70,10 +70,9 @@ impl Wakeup {
             state.line.push_back(drive);
         }
         let is_first = |state: &State| state.line.front() == Some(&drive);
-        let is_due =
-            |state: &State| state.is_stopped || state.has_removals[drive] || state.is_offered && is_first(state);
+        let is_due = |state: &State| state.is_stopped || state.has_work[drive] || state.is_offered && is_first(state);
         self.changed[drive].wait_while_for(&mut state, |state| !is_due(state), at_most);
-        state.has_removals[drive] = false;
+        state.has_work[drive] = false;
         if state.is_stopped {
             return Duty::Stop;
         }
@@ -95,10 +94,6 @@ impl Wakeup {
         self.leave(drive);
         let until = Instant::now() + time;
         self.changed[drive].wait_while_until(&mut self.state.lock(), |state| !state.is_stopped, until);
-    }
-
-    pub(super) fn is_stopped(&self) -> bool {
-        self.state.lock().is_stopped
     }
 
     fn notify_all(&self) {

@@ -36,7 +36,12 @@ pub(super) struct Race {
 impl Race {
     /// Starts the comparison for a load with `here` blocks present and `missing` ones to come.
     pub(super) fn new(compute: Duration, here: usize, missing: u32, now: Instant) -> Self {
-        Self { compute, lost_max: compute.saturating_mul(missing).mul_f64(LOST_MAX), here, level: now }
+        Self::within(compute, compute.saturating_mul(missing).mul_f64(LOST_MAX), here, now)
+    }
+
+    /// The same for a load that may lose this much time.
+    pub(super) fn within(compute: Duration, lost_max: Duration, here: usize, now: Instant) -> Self {
+        Self { compute, lost_max, here, level: now }
     }
 
     /// Updates the number of blocks present. Returns when to give up unless more arrive.

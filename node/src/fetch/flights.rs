@@ -1,7 +1,7 @@
 //! Blocks in flight, and the loads that wait for them. Each block has at most one flight.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -31,9 +31,37 @@ pub(crate) struct Flight {
 pub(crate) struct Shared {
     source: Source,
     began: Instant,
+    /// Set once the load that began it has ended.
+    ends: OnceLock<Instant>,
     progress: watch::Sender<()>,
     /// Landed blocks. They stay pinned until every waiting load has dropped its reference.
     landed: Mutex<Vec<PinnedBlock>>,
+}
+
+/// The flights that a load has begun. When this is dropped, they begin nothing further.
+#[derive(Debug)]
+pub(super) struct OwnFlights {
+    flights: Vec<Weak<Shared>>,
+    until: Instant,
+}
+
+impl OwnFlights {
+    /// They go on until then in any case, to measure their source.
+    pub(super) fn lasting_until(until: Instant) -> Self {
+        Self { flights: Vec::new(), until }
+    }
+
+    pub(super) fn add(&mut self, flight: Option<Weak<Shared>>) {
+        self.flights.extend(flight);
+    }
+}
+
+impl Drop for OwnFlights {
+    fn drop(&mut self) {
+        for flight in self.flights.iter().filter_map(Weak::upgrade) {
+            flight.ends.get_or_init(|| self.until);
+        }
+    }
 }
 
 impl Flights {
@@ -55,6 +83,7 @@ impl Flights {
         let shared = Arc::new(Shared {
             source,
             began: Instant::now(),
+            ends: OnceLock::new(),
             progress: watch::Sender::new(()),
             landed: Mutex::default(),
         });
@@ -112,6 +141,15 @@ impl Shared {
 }
 
 impl Flight {
+    pub(super) fn downgrade(&self) -> Weak<Shared> {
+        Arc::downgrade(&self.shared)
+    }
+
+    /// Whether it may still begin to fetch a block.
+    pub(super) fn goes_on(&self, deadline: Instant) -> bool {
+        Instant::now() < self.shared.ends.get().map_or(deadline, |ends| deadline.min(*ends))
+    }
+
     /// The claimed blocks, without duplicates.
     pub(crate) fn blocks(&self) -> &[BlockHash] {
         &self.blocks

@@ -33,6 +33,14 @@ impl Fetcher {
         };
         let owners: Vec<_> = claimed.iter().map(|at| owners.get(*at).copied().unwrap_or_default()).collect();
         let claimed: Vec<_> = claimed.into_iter().map(|at| blocks[at]).collect();
+        self.prepare(
+            remote,
+            arena,
+            std::slice::from_ref(from),
+            (Vec::new(), super::recalled::keys(&claimed)),
+            deadline,
+        )
+        .await;
         let reserved = arena.reserve_handed(&owners, &claimed);
         let full = reserved.len() < claimed.len();
         let landing = Landing { arena, flight: &Arc::new(flight), owner: Owner::NOBODY, deadline };

@@ -62,17 +62,19 @@ impl Fetcher {
         rest: &[BlockHash],
         asked: &mut [Asked],
         mut limits: Limits,
-    ) {
-        let Some((disk, tier)) = self.disk.as_ref().and_then(|disk| Some((disk, disk.readable()?))) else { return };
+    ) -> Option<Weak<Shared>> {
+        let disk = self.disk.as_ref()?;
+        let tier = disk.readable()?;
         let mut wanted = absent(arena, rest, |at| !asked[at].disk);
         wanted.retain(|at| tier.contains(&rest[*at]));
-        let computed = self.leave_to_compute(arena, &mut wanted, &self.disk_pace, &mut limits);
+        let drive = disk.drive_of(&rest[*wanted.first()?])?;
+        let computed = self.leave_to_compute(arena, &mut wanted, &self.disk_paces[drive], &mut limits);
+        disk.drives()[drive].note_load(computed.is_empty());
         for at in &computed {
             asked[*at].disk = true;
         }
-        let Some((flight, claimed)) = self.flights.claim(Source::Disk, rest, &wanted, FLIGHT_BLOCKS_MAX) else {
-            return;
-        };
+        let (flight, claimed) = self.flights.claim(Source::Disk, rest, &wanted, FLIGHT_BLOCKS_MAX)?;
+        let begun = flight.downgrade();
         for at in &claimed {
             asked[*at].disk = true;
         }
@@ -89,13 +91,13 @@ impl Fetcher {
             space: Space::of(arena.contract()),
             deadline: limits.deadline,
             metrics: self.metrics.promotions.clone(),
-            timer: ReadTimer::start(&self.disk_pace, &self.metrics.operations.disk_read),
+            timer: ReadTimer::start(&self.disk_paces[drive], &self.metrics.operations.disk_read),
             _done: done,
         });
         let mut drives = HashSet::new();
         for block in flight.blocks() {
             let promotion = Promotion { batch: Arc::clone(&batch), block: *block };
-            match disk.read(block, move |tier| promotion.run(tier)) {
+            match disk.read(block, arena.region().geometry().block_bytes, move |tier| promotion.run(tier)) {
                 Some(drive) => _ = drives.insert(drive),
                 None => self.metrics.promotions.busy.inc(),
             }
@@ -105,11 +107,12 @@ impl Fetcher {
             disk.await_reads(&drives, all_done).await;
             drop(flight);
         });
+        Some(begun)
     }
 
     /// Removes from `wanted` the blocks that the engine is expected to compute sooner than they are read, and returns
     /// them; the caller marks them as asked for. If a probe is due, some of them also stay in `wanted`, with the
-    /// timeout of the longest fetch as their deadline.
+    /// time of a stall at least.
     pub(super) fn leave_to_compute(
         &self,
         arena: &Arena,
@@ -131,7 +134,7 @@ impl Fetcher {
         self.metrics.decisions.compute.inc_by(computed.len() as u64);
         if !computed.is_empty() && pace.lock().probe(now) {
             wanted.extend(arbiter::probed(&computed));
-            limits.deadline = now + self.timeouts.fetch;
+            limits.deadline = limits.deadline.max(now + self.timeouts.stall);
         }
         computed
     }
@@ -157,6 +160,8 @@ impl Fetcher {
             // If another load fetched the block, its source is a guess.
             let source = if asked.objects {
                 Source::Object
+            } else if asked.devices && !asked.disk && !asked.peers || !self.has_sources() {
+                Source::Host
             } else if !asked.peers && (asked.disk || is_on_disk(block)) {
                 Source::Disk
             } else if self.remote.is_some() {
@@ -176,7 +181,8 @@ impl Promotion {
     /// Reads the block; returns whether that succeeded.
     fn run(self, tier: &DiskTier) -> bool {
         let Batch { flight, arena, owner, space, deadline, metrics, timer, .. } = &*self.batch;
-        let Some(arena) = arena.upgrade().filter(|_| Instant::now() < *deadline && flight.strong_count() > 0) else {
+        let Some(arena) = arena.upgrade().filter(|_| flight.upgrade().is_some_and(|flight| flight.goes_on(*deadline)))
+        else {
             metrics.late.inc();
             return false;
         };

@@ -1,13 +1,15 @@
 //! Reads blocks from the object store that neither disk nor peers could deliver.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures_util::{StreamExt, stream};
+use tokio::time::Instant;
 use weft_attach::Source;
 use weft_store::disk::format::Space;
 use weft_store::{Arena, ReservedSlot};
 use weft_types::{BlockHash, Owner};
 
+use super::flights::Shared;
 use super::promote::ReadTimer;
 use super::{Asked, FLIGHT_BLOCKS_MAX, Fetcher, Limits, absent};
 
@@ -29,17 +31,16 @@ impl Fetcher {
         rest: &[BlockHash],
         asked: &mut [Asked],
         mut limits: Limits,
-    ) {
-        let Some(objects) = &self.objects else { return };
+    ) -> Option<Weak<Shared>> {
+        let objects = self.objects.as_ref()?;
         let mut wanted = absent(arena, rest, |at| !asked[at].objects);
         wanted.retain(|at| objects.contains(&rest[*at]));
         let computed = self.leave_to_compute(arena, &mut wanted, &self.objects_pace, &mut limits);
         for at in &computed {
             asked[*at].objects = true;
         }
-        let Some((flight, claimed)) = self.flights.claim(Source::Object, rest, &wanted, FLIGHT_BLOCKS_MAX) else {
-            return;
-        };
+        let (flight, claimed) = self.flights.claim(Source::Object, rest, &wanted, FLIGHT_BLOCKS_MAX)?;
+        let begun = flight.downgrade();
         for at in &claimed {
             asked[*at].objects = true;
         }
@@ -56,8 +57,10 @@ impl Fetcher {
             async move {
                 let (objects, flight, space, timer) = &*shared;
                 // Without a slot, the block has arrived in the meantime, or is in flight from another source.
-                let Some(mut slot) = slot else { return flight.miss(&block) };
-                match objects.read(&block, space, &mut slot, limits.deadline).await {
+                let Some(mut slot) = slot.filter(|_| flight.goes_on(limits.deadline)) else {
+                    return flight.miss(&block);
+                };
+                match objects.read(&block, space, &mut slot, limits.deadline.min(Instant::now() + limits.stall)).await {
                     Some(checksum) => {
                         timer.add(slot.bytes_mut().len());
                         flight.land(&block, slot.commit(checksum));
@@ -74,5 +77,6 @@ impl Fetcher {
         // Blocks for which there were no slots are released when the flight is dropped.
         let reads = stream::iter(blocks.into_iter().zip(slots)).map(read).buffer_unordered(READS_PER_LOAD);
         self.tasks.spawn(reads.collect::<()>());
+        Some(begun)
     }
 }

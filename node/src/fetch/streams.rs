@@ -42,6 +42,10 @@ pub(super) struct Landing<'a> {
 }
 
 impl Landing<'_> {
+    fn goes_on(&self) -> bool {
+        self.flight.goes_on(self.deadline)
+    }
+
     fn block_bytes(&self) -> u64 {
         self.arena.region().geometry().block_bytes
     }
@@ -54,6 +58,8 @@ pub(super) struct Clues {
     pub(super) hinted: Vec<(NodeId, SocketAddr)>,
     /// Landmarks of the blocks before it.
     pub(super) trail: Vec<IndexKey>,
+    /// Those blocks, unless an earlier flight has told its peers that this host has them.
+    pub(super) front: Vec<IndexKey>,
 }
 
 /// State that the streams of a flight share while they fetch one part of it.
@@ -82,7 +88,7 @@ impl Fetcher {
         mut span: &[BlockHash],
         mut wanted: Vec<usize>,
         computing: Option<Duration>,
-        Clues { hinted, mut trail }: Clues,
+        Clues { hinted, mut trail, mut front }: Clues,
     ) {
         let _lull = remote.gather.lull();
         let mut holders = if hinted.is_empty() {
@@ -96,7 +102,9 @@ impl Fetcher {
             let (part, rest) = span.split_at(next);
             // Often nobody has the rest. Asking meanwhile means that no load has to wait for that answer.
             let arriving = async {
-                let all_fetched = self.fetch_part(remote, landing, part, wanted.clone(), computing, holders).await;
+                let all_fetched = self
+                    .fetch_part(remote, landing, (std::mem::take(&mut front), part), wanted.clone(), computing, holders)
+                    .await;
                 let missing = absent(landing.arena, part, |at| wanted.binary_search(&at).is_ok());
                 if all_fetched && missing.is_empty() { Ok(()) } else { Err(()) }
             };
@@ -114,7 +122,7 @@ impl Fetcher {
         &self,
         remote: &Remote,
         landing: Landing<'_>,
-        span: &[BlockHash],
+        (mut front, span): (Vec<IndexKey>, &[BlockHash]),
         wanted: Vec<usize>,
         computing: Option<Duration>,
         holders: Vec<PeerHolder>,
@@ -122,12 +130,19 @@ impl Fetcher {
         // There may be more holders than the hinted ones, so the first lookup sets the baseline.
         let is_hinted = holders.iter().any(|holder| holder.is_hinted);
         let held = AtomicUsize::new(if is_hinted { usize::MAX } else { count_held(&holders) });
-        let sources = vec![remote.peers.sources(holders.clone(), &wanted); remote.bulk.streams()].concat();
+        let peers = remote.peers.sources(holders.clone(), &wanted);
+        let sources = vec![peers.clone(); remote.bulk.streams()].concat();
         let (wanted, computed) = self.worth(remote, landing, &sources, wanted, computing);
         // Loads do not wait for these, although a probe may fetch some.
         for at in &computed {
             landing.flight.miss(&span[*at]);
         }
+        // Over a link that is too slow, a copy here is of no use to the peer.
+        if !computed.is_empty() {
+            front.clear();
+        }
+        let blocks = wanted.iter().map(|at| span[*at].index_key()).collect();
+        self.prepare(remote, landing.arena, &peers, (front, blocks), landing.deadline).await;
         let streams = sources.len();
         let shares = Mutex::new(Shares::new(wanted, streams, self.share_bytes, landing.block_bytes()));
         let plan = Plan { remote, landing, span, holders, held, shares, crowded: false.into(), landed: 0.into() };
@@ -146,7 +161,7 @@ impl Fetcher {
     async fn bring_shares(&self, plan: &Plan<'_>) {
         let mut holders = plan.holders.clone();
         let mut brought = 0_usize;
-        while Instant::now() < plan.landing.deadline && !plan.shares.lock().are_taken() {
+        while plan.landing.goes_on() && !plan.shares.lock().are_taken() {
             // This lookup also shows whether other nodes want the same blocks, so it precedes the choice of a share.
             if brought.is_power_of_two() && !plan.crowded.load(Ordering::Relaxed) {
                 holders = self.holders_by_now(plan, 0).await;
@@ -201,7 +216,7 @@ impl Fetcher {
     async fn bring(&self, plan: &Plan<'_>, mut share: Vec<usize>, mut holders: Vec<PeerHolder>) -> bool {
         let remote = plan.remote;
         let landing = plan.landing;
-        while Instant::now() < landing.deadline
+        while landing.goes_on()
             && let Some(holder) = remote.peers.best(&mut holders, &share)
         {
             // `best` does not return peers that just failed.
@@ -319,7 +334,8 @@ impl Fetcher {
         }
         let count = asked.len();
         let block_bytes = landing.block_bytes();
-        let silence_max = if replaceable { self.silence_max } else { Duration::MAX };
+        let silence_max = if replaceable { self.silence_max } else { self.timeouts.stall };
+        landing.arena.tier().note_fetch(&asked);
         let request = FetchRequest { blocks: asked.clone(), block_bytes, silence_max };
         let target = Target { addr: holder.bulk, role: Role::Node, name: Some(holder.node.name().clone()) };
         let (sink, stats) = ArenaSink::new(asked, slots, Arc::clone(landing.flight), self.metrics.clone());

@@ -130,7 +130,7 @@ impl Side {
     }
 
     fn fetcher_by(&self, directory: Arc<dyn Directory>) -> Arc<Fetcher> {
-        let timeouts = FetchTimeouts { fetch: LONG, lookup: LONG, pause: LONG };
+        let timeouts = crate::fixtures::TIMEOUTS;
         let remote = Some(PeerAccess { bulk: Arc::new(self.bulk.clone()), directory, gather: Arc::default() });
         let mut fetcher = Fetcher::new(None, None, remote, timeouts, self.metrics.clone(), TaskTracker::new());
         // Peers run on the test's own thread, which may be slow.
@@ -326,7 +326,7 @@ async fn a_directory_that_was_given_no_time_to_answer_is_asked_again() {
     let fetcher = here.fetcher_by(Arc::new(Slow(there.holds(1))));
     let mut run = Vec::new();
     let computing = Some(Duration::from_millis(3));
-    let limits = Limits { deadline: Instant::now() + LONG, computing };
+    let limits = Limits { computing, ..Limits::by(Instant::now() + LONG) };
     fetcher.extend(&here.lease, Owner::NOBODY, &blocks[..1], &mut run, limits).await;
     assert!(run.is_empty(), "the time to compute the block is over by then");
     fetcher.tasks.close();

@@ -16,7 +16,7 @@ use weft_store::Arena;
 use weft_types::{BlockHash, Owner, Tail};
 
 use super::leads::trail;
-use super::{Fetcher, Limits};
+use super::{Clues, Fetcher, Limits};
 use crate::hit::HitSearch;
 
 /// Checkpoints that one load tries: 3. After these, it has what is in host memory.
@@ -57,10 +57,14 @@ impl Fetcher {
             // Tails come first, and are no landmarks: the directory would not lead to the peer that has them.
             let lead = missing.iter().find_map(|slot| at_peers.get(slot)?.as_ref());
             let hinted = lead.map(|lead| (lead.node.clone(), lead.bulk)).into_iter().collect();
-            self.extend_hinted(&search.arena, owner, &missing, &mut run, Limits { computing, ..limits }, hinted).await;
+            let here = search.blocks[..end].iter().take_while(|block| search.arena.tier().contains(block));
+            let front = before.iter().chain(here).map(BlockHash::index_key).collect();
+            let clues = Clues { hinted, front, ..Clues::default() };
+            self.extend_by(&search.arena, owner, &missing, &mut run, Limits { computing, ..limits }, clues).await;
             let gap = missing.get(run.len()).copied();
             search.add(&missing, run);
-            let Some(gap) = gap else { return };
+            // After a stall, another attempt would wait for the same source.
+            let Some(gap) = gap.filter(|_| begun.elapsed() < limits.stall.min(self.timeouts.stall)) else { return };
             failed.push(gap);
         }
     }
@@ -133,9 +137,9 @@ impl Fetcher {
         tail.slots(block).all(|slot| self.has(arena, &slot))
     }
 
-    /// Whether a block is in host memory, on disk or in the bucket.
+    /// Whether a block is in host memory, on a device that backs it, on disk or in the bucket.
     pub(crate) fn has(&self, arena: &Arena, block: &BlockHash) -> bool {
-        let is_in_memory = arena.tier().contains(block);
+        let is_in_memory = arena.tier().lists(block);
         is_in_memory
             || self.disk.as_ref().and_then(|disk| disk.readable()).is_some_and(|tier| tier.contains(block))
             || self.is_in_objects(block)

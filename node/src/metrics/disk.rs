@@ -10,6 +10,10 @@ by_label! {
         present,
         /// The block was not seen twice, and the drive has no unused room.
         unearned,
+        /// The budget of writes is spent, or is kept for blocks that are likelier to be read.
+        over_budget,
+        /// A drive of another node has the block.
+        at_peer,
         /// The block does not fit into a segment.
         refused,
         /// The device failed.

@@ -34,9 +34,7 @@ const HUGE_PAGE: u64 = 2 << 20;
 
 /// Refuses a configuration that needs too much memory. Returns how much of it the indexes may take.
 pub(super) fn check(config: &Config) -> Result<Indexes, BindError> {
-    let host = rustix::system::sysinfo();
-    let unit = u64::from(host.mem_unit.max(1));
-    let total = ByteSize::from_bytes(host.totalram.saturating_mul(unit));
+    let total = crate::host_share::total();
     let asked = config.host_memory;
     let left = for_engines(config);
     let sizes = [("host_memory", asked), ("contract_memory", config.contract_memory.unwrap_or(asked))];

@@ -52,6 +52,11 @@ impl Answering {
         let promised = move |_, ()| std::future::ready(Ok(keep::promised(&kept)));
         let holding = tiers.clone();
         let holds = move |_, request| std::future::ready(holds(&holding, &request));
+        let backed = Arc::clone(&tiers.arenas);
+        let prepare = move |_, request| {
+            let arenas = Arc::clone(&backed);
+            async move { crate::recall::prepare(&arenas, request).await }
+        };
         let cleared = tiers.clone();
         let clear = move |peer, request| clear::clear(cleared.clone(), leases.clone(), peer, request);
         let inspected = tiers.clone();
@@ -60,7 +65,7 @@ impl Answering {
         let shortfalls = move |_, ()| std::future::ready(Ok(crate::limits::shortfalls(&limited)));
         let compressed = tiers.clone();
         let compression = move |_, ()| std::future::ready(Ok(inventory::compressed(&compressed)));
-        let inspect = move |_, _| std::future::ready(Ok(inspect::inspect(&inspected, Some(&fetcher))));
+        let inspect = move |_, _| std::future::ready(Ok(inspect::inspect(&inspected, &fetcher)));
         let identified = Arc::clone(&engines);
         let identities = move |_, ()| std::future::ready(Ok(identified.identities()));
         let revised = Arc::clone(&contracts);
@@ -101,6 +106,7 @@ impl Answering {
                 .rpc::<inspect::Inspect, _, _>(&[Role::Admin], inspect)
                 .rpc::<Offer, _, _>(&[Role::Node, Role::Admin], offer)
                 .rpc::<Holds, _, _>(&[Role::Node, Role::Admin], holds)
+                .rpc::<crate::Prepare, _, _>(&[Role::Node], prepare)
                 .rpc::<Prefetch, _, _>(&[Role::Router], prefetch)
                 .rpc::<AskFetchSpeed, _, _>(&[Role::Router], speed)
                 .rpc::<Keep, _, _>(&[Role::Router], keep)

@@ -24,7 +24,7 @@ pub(super) fn hooks(shared: &Arc<Shared>) -> Hooks {
 /// The node and its state, as `weft node inspect` shows it.
 fn state(shared: &Shared) -> Value {
     let tiers = &shared.tiers;
-    let mut state = json!(inspect::inspect(tiers, shared.fetcher.as_ref()));
+    let mut state = json!(inspect::inspect(tiers, &shared.fetcher));
     for (name, value) in [
         ("role", json!("node")),
         ("name", json!(shared.node)),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use weft_store::MemoryBudget;
+use weft_store::disk::Placement;
 use weft_types::ByteSize;
 
 use super::indexes::Indexes;
@@ -13,7 +14,7 @@ use crate::admission;
 use crate::arenas::{Arenas, scrub, tick};
 use crate::collectors::{DiskWork, ObjectHoldings};
 use crate::config::Config;
-use crate::disk::{self, Demotes, Owners, Wakeup};
+use crate::disk::{self, Demotes, Intake, Owners, Wakeup};
 use crate::metrics::ObjectMetrics;
 use crate::object::{self, Objects};
 use crate::tiers::Tiers;
@@ -39,7 +40,12 @@ pub(super) async fn start(basis: &Basis<'_>, indexes: Indexes) -> Result<Tiers, 
         Some(disk) => {
             let demotes = Demotes {
                 arenas: Arc::clone(&arenas),
-                admission: Mutex::new(admission::rule(disk.admission, disk.size)),
+                intake: Mutex::new(Intake {
+                    admission: admission::rule(disk.admission, disk.size),
+                    placement: Placement::new(disk.path.len(), disk.drives_per_prompt.get()),
+                    memories: disk.size.bytes() / config.host_memory.bytes(),
+                    metrics: metrics.demotions.clone(),
+                }),
                 metrics: metrics.demotions.clone(),
                 seconds: metrics.operations.disk_write.clone(),
                 objects: objects.clone(),
@@ -47,7 +53,8 @@ pub(super) async fn start(basis: &Basis<'_>, indexes: Indexes) -> Result<Tiers, 
             let changed = Arc::clone(changed);
             let changed = Arc::new(move || changed.notify_one());
             let owners = Owners { node: config.name.clone(), cluster: owner.clone(), keys: keys.cloned() };
-            let disk = disk::start(disk, owners, indexes.disk, wakeup, demotes, changed, tasks).await?;
+            let disk =
+                disk::start((disk, &config.state_dir), owners, indexes.disk, wakeup, demotes, changed, tasks).await?;
             DiskWork::register(Arc::clone(&disk), &telemetry.registry);
             Some(disk)
         }

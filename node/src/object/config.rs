@@ -21,7 +21,7 @@ use weft_types::ByteSize;
 use super::bucket::Provider;
 use super::environment::configure;
 use super::pack::PACK_BYTES;
-use crate::config::DiskAdmission;
+use crate::AdmissionRule;
 use crate::owner::HostPlace;
 
 /// Retries by the client itself: one, for a connection that was closed while idle.
@@ -53,9 +53,10 @@ pub struct ObjectConfig {
     /// A bucket that keeps deleted objects, by versioning or soft delete, stores and bills more than this:
     /// the node's log and `weft doctor` say how much, and how to change that.
     pub size: ByteSize,
-    /// Which blocks are written to the bucket: `seen_twice` or `all`, as for `disk`. Default `seen_twice`.
+    /// Which blocks are written to a full bucket: `seen_twice` or `all`, as for `disk`. Default `likeliest`: those of
+    /// `seen_twice`, and the others while they are measured to come back at least half as often.
     #[serde(default)]
-    pub admission: DiskAdmission,
+    pub admission: AdmissionRule,
     /// Most memory for this node's index of the bucket, which takes 40 bytes for each block; at least 1MiB. When it is
     /// full, this node no longer finds the oldest blocks. Default: as for `disk`, and at most 8GiB.
     #[serde(default)]
@@ -126,7 +127,7 @@ impl ObjectConfig {
     /// A tier in this bucket, with every default.
     #[must_use]
     pub fn new(url: impl Into<String>, size: ByteSize) -> Self {
-        Self { url: url.into(), size, admission: DiskAdmission::default(), index_memory: None }
+        Self { url: url.into(), size, admission: AdmissionRule::default(), index_memory: None }
     }
 
     /// Checks the URL and the size. Creates nothing and sends no request.

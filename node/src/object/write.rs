@@ -48,7 +48,7 @@ const COLLECTED_MAX: usize = 64;
 /// Packs that are being filled or written.
 #[derive(Debug)]
 pub(super) struct Batches {
-    admission: Box<dyn Admission>,
+    admission: Admission,
     packs: Vec<(Pack, Instant)>,
     /// Blocks of these packs and of the one being written, each with the name of the pack that has its latest copy.
     waiting: HashMap<IndexKey, Arc<str>>,
@@ -58,7 +58,7 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    pub(super) fn new(admission: Box<dyn Admission>) -> Self {
+    pub(super) fn new(admission: Admission) -> Self {
         Self { admission, packs: Vec::new(), waiting: HashMap::new(), waiting_bytes: 0, drops: 0 }
     }
 
@@ -115,6 +115,7 @@ impl Objects {
     /// Copies a block that host memory offers into a pack, if the bucket lacks it, and has unused room for it or the
     /// admission policy takes it.
     pub(crate) fn offer(&self, arena: &Arena, candidate: &Candidate, pinned: PinnedBlock) {
+        let prospect = self.batches.lock().admission.judge(candidate);
         let key = candidate.block.index_key();
         if self.packs.read().find(&key).is_some() {
             return;
@@ -129,14 +130,14 @@ impl Objects {
         let is_there = || arena.tier().is_complete(slot);
         let space = Space::of(arena.contract());
         {
-            let mut batches = self.batches.lock();
+            let batches = self.batches.lock();
             if !is_there() || batches.waiting.contains_key(&key) {
                 return;
             }
             // Blocks that nobody has requested leave half of the queue to the others.
             let waiting = batches.waiting_bytes + space.block_bytes();
             let has_room = waiting <= WAITING_BYTES_MAX / 2 && self.has_unused_room(waiting);
-            if !has_room && !batches.admission.admit(candidate) {
+            if !has_room && !prospect.suits_full_bucket() {
                 return;
             }
             if batches.waiting_bytes + space.block_bytes() > WAITING_BYTES_MAX {
@@ -359,9 +360,9 @@ mod tests {
     use weft_types::{ByteSize, Owner};
 
     use super::*;
+    use crate::AdmissionRule;
     use crate::arenas::ArenaLease;
     use crate::clear;
-    use crate::config::DiskAdmission;
     use crate::fixtures::contract;
     use crate::metrics::ObjectMetrics;
     use crate::object::pack::is_name;
@@ -383,7 +384,7 @@ mod tests {
     async fn open_with(folder: &tempfile::TempDir, size: u64, keys: Option<Arc<AtRestKeys>>) -> Arc<Objects> {
         let url = format!("file://{}", folder.path().display());
         let config =
-            ObjectConfig { admission: DiskAdmission::All, ..ObjectConfig::new(url, ByteSize::from_bytes(size)) };
+            ObjectConfig { admission: AdmissionRule::All, ..ObjectConfig::new(url, ByteSize::from_bytes(size)) };
         let metrics = ObjectMetrics::register(&Registry::new());
         let seconds = Histogram::with_opts(HistogramOpts::new("seconds", "seconds")).unwrap();
         let objects = start(&config, u64::MAX, keys, Duration::ZERO, metrics, seconds, &Tasks::default()).unwrap();
@@ -448,7 +449,15 @@ mod tests {
             let mut slot = self.reserve();
             slot.bytes_mut().copy_from_slice(block);
             let checksum = Checksum::of(slot.bytes_mut());
-            let candidate = Candidate { block: self.block, owner: Owner::NOBODY, used: true, leased: false };
+            let candidate = Candidate {
+                block: self.block,
+                owner: Owner::NOBODY,
+                used: true,
+                leased: false,
+                parent: None,
+                is_leaving: true,
+                is_shared: false,
+            };
             self.objects.offer(&self.arena, &candidate, slot.commit(checksum));
         }
 
@@ -737,8 +746,16 @@ mod tests {
         for (size, is_taken) in [(1 << 30, true), (1 << 20, false)] {
             let world = World::new().await;
             let objects = open(&world.folder, size).await;
-            objects.batches.lock().admission = Box::new(weft_store::disk::SeenTwice::new(8));
-            let candidate = Candidate { block: world.block, owner: Owner::NOBODY, used: false, leased: false };
+            objects.batches.lock().admission = Admission::new(AdmissionRule::SeenTwice, 8);
+            let candidate = Candidate {
+                block: world.block,
+                owner: Owner::NOBODY,
+                used: false,
+                leased: false,
+                parent: None,
+                is_leaving: true,
+                is_shared: false,
+            };
             objects.offer(&world.arena, &candidate, world.reserve().commit(Checksum::from_u64(1)));
             assert_eq!(objects.batches.lock().take(true).is_some(), is_taken, "of {size} bytes");
         }

@@ -51,7 +51,7 @@ impl Contents for Arenas {
 
     fn cut(&self, with_extras: bool, each: &mut dyn FnMut(IndexKey)) -> Option<Vec<Changed>> {
         // Takes a few nanoseconds per slot, during which the arena is locked.
-        let changes = self.changes(|tier| tier.blocks().for_each(|block| each(block.index_key())))?;
+        let changes = self.changes(|tier| tier.listed().for_each(|block| each(block.index_key())))?;
         Some(in_arenas(self, changes, with_extras))
     }
 

@@ -45,6 +45,7 @@ impl PendingLoad {
     pub(super) fn begin(arena: Arc<Arena>, load: Load, wanted: Wanted) -> Self {
         let begun = Instant::now();
         let skipped = if let Wanted::After(blocks) = wanted { blocks.min(load.blocks.len()) } else { 0 };
+        arena.tier().link(&load.blocks);
         let rest = &load.blocks[skipped..];
         let search = match wanted != Wanted::Run && arena.contract().model_key.hit_rule().has_tails() {
             true => Search::WithTails(HitSearch::new(Arc::clone(&arena), rest.to_vec())),
@@ -78,12 +79,8 @@ impl PendingLoad {
             Search::WithTails(search) => search.finish(),
         };
         let before = &load.blocks[..skipped];
-        // They count as used, and last, so that the prompt is evicted from its end.
-        drop(arena.pin_leading(before));
-        let has = |block: &BlockHash| match &shared.fetcher {
-            Some(fetcher) => fetcher.has(&arena, block),
-            None => arena.tier().contains(block),
-        };
+        arena.tier().note_load(&load.blocks, skipped);
+        let has = |block: &BlockHash| shared.fetcher.has(&arena, block);
         let leading = before.iter().take_while(|block| has(block)).count();
         let stored = if leading == skipped && !hit.blocks.is_empty() {
             skipped + hit.blocks.len()
@@ -91,6 +88,7 @@ impl PendingLoad {
             let rule = arena.contract().model_key.hit_rule();
             rule.usable(leading, |at, tail| tail.slots(&before[at]).all(|slot| has(&slot)))
         };
+        let wants_backing = arena.tier().wants_backing();
         let held = arena.tier().held();
         let wanted_slots = held.complete + held.reserved + skipped.saturating_sub(stored);
         let has_room = wanted_slots <= arena.region().geometry().slots as usize;
@@ -106,7 +104,7 @@ impl PendingLoad {
         match wanted {
             Wanted::Run => ToEngine::Loaded(Loaded { blocks: hit.blocks }),
             Wanted::Usable => ToEngine::LoadedUsable(hit),
-            Wanted::After(_) => ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room }),
+            Wanted::After(_) => ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room, wants_backing }),
         }
     }
 }

@@ -1,21 +1,22 @@
 //! The requests of an attached engine: it reserves slots and commits blocks, loads prefixes and releases them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::AsyncRead;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use weft_attach::{
-    Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, LoadAfter, Replace, Reserve, Reserved,
+    Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, LoadAfter, Loading, Replace, Reserve, Reserved,
     ReservedBlock, Revise, ToEngine, ToNode,
 };
 use weft_store::{Ledger, Reservation};
 use weft_types::PartId;
 
+use super::device::SessionDevice;
 use super::identity::SessionIdentity;
 use super::load::{PendingLoad, Wanted, count};
 use super::{SessionError, Shared};
@@ -37,6 +38,13 @@ const WAITING_LOADS_MAX: usize = 256;
 /// engine that reads no answers can reach that, and then its next request has to wait.
 const LATE_ANSWERS_MAX: usize = 256;
 
+/// Tokens a second that an extended load has to bring while the engine's speed is unknown: as SGLang 1.0 demands of its
+/// prefetches, with 0.25 s for 1,024 tokens.
+const TOKENS_PER_S_MIN: u32 = 4096;
+
+/// Signs of life within the deadline of an extended load.
+const SIGNS: u32 = 4;
+
 /// An attached engine, and the slots that it holds.
 pub(super) struct Engine {
     arena: ArenaLease,
@@ -48,6 +56,8 @@ pub(super) struct Engine {
     late_answers: Arc<Semaphore>,
     /// Prompt tokens that it computes a second, as it reported; 0 if it did not.
     prefill: AtomicU32,
+    /// See [`weft_attach::Profile`].
+    extends_loads: AtomicBool,
     pub(super) identity: SessionIdentity,
     reader: Reader,
 }
@@ -68,6 +78,7 @@ impl Engine {
             waiting_loads: Arc::new(Semaphore::new(WAITING_LOADS_MAX)),
             late_answers: Arc::new(Semaphore::new(LATE_ANSWERS_MAX)),
             prefill: AtomicU32::new(0),
+            extends_loads: AtomicBool::new(false),
             identity,
             reader: Reader::of(uid),
         }
@@ -93,6 +104,7 @@ impl Engine {
         // Creates the series of its model, at zero.
         count(&shared.metrics, &self.arena, &Hit::default(), 0);
         let mut before_first = Some(self.identity.introduced.clone().drop_guard());
+        let mut device = None;
         loop {
             let frame = frames.read().await?;
             let unexpected = || FrameError::Unexpected { kind: frame.kind };
@@ -100,6 +112,23 @@ impl Engine {
                 ToNode::decode(frame.kind, &frame.message).map_err(FrameError::from)?.ok_or_else(unexpected)?;
             let answer = match request {
                 ToNode::Reserve(reserve) => Some(self.reserve(shared, &reserve)),
+                ToNode::WriteBack(reserve) => Some(self.write_back(shared, &reserve)),
+                ToNode::Profile(profile) => {
+                    self.extends_loads.store(profile.extends_loads, Ordering::Relaxed);
+                    if profile.device_blocks > 0 && device.is_none() {
+                        let recalled = shared.metrics.recalled_blocks.clone();
+                        device = SessionDevice::add(&self.arena, profile.device_blocks, answers, recalled);
+                    }
+                    None
+                }
+                ToNode::Back(message) => {
+                    device.as_ref().inspect(|device| device.back(&message));
+                    None
+                }
+                ToNode::Withdraw(message) => {
+                    device.as_ref().inspect(|device| device.withdraw(&message));
+                    None
+                }
                 ToNode::Commit(commit) => self.commit(shared, &commit, frame.call, answers).await?,
                 ToNode::Load(load) => self.load(shared, load, Wanted::Run, frame.call, answers),
                 ToNode::LoadUsable(load) => self.load(shared, load, Wanted::Usable, frame.call, answers),
@@ -174,6 +203,16 @@ impl Engine {
         let max = if shared.draining.is_cancelled() { 0 } else { RESERVED_MAX };
         let now = Instant::now().into_std();
         let reserved = self.with_ledger(|ledger| ledger.reserve(&self.arena, reserve.owner, &reserve.blocks, max, now));
+        Self::answer_reservations(shared, reserved)
+    }
+
+    fn write_back(&self, shared: &Shared, Reserve { blocks, owner }: &Reserve) -> ToEngine {
+        let now = Instant::now().into_std();
+        let reserved = self.with_ledger(|ledger| ledger.reserve_backed(&self.arena, *owner, blocks, RESERVED_MAX, now));
+        Self::answer_reservations(shared, reserved)
+    }
+
+    fn answer_reservations(shared: &Shared, reserved: Vec<Reservation>) -> ToEngine {
         let mut blocks = Vec::with_capacity(reserved.len());
         for reservation in reserved {
             blocks.push(match reservation {
@@ -240,31 +279,40 @@ impl Engine {
         answers: &mpsc::Sender<Frame>,
     ) -> Option<ToEngine> {
         self.identity.note_use(shared);
-        let deadline = Instant::now() + Duration::from_micros(load.deadline_us).min(Duration::from_secs(3600));
+        let limits = self.limits(Duration::from_micros(load.deadline_us).min(Limits::LONGEST));
         // A further rank requests the same blocks as the first one.
         let is_counted = !self.identity.is_further_rank;
         let mut load = PendingLoad::begin(Arc::clone(&self.arena), load, wanted);
-        let fetcher = shared.fetcher.clone().filter(|_| !load.is_complete());
-        let (Some(fetcher), Ok(permit)) = (fetcher, Arc::clone(&self.waiting_loads).try_acquire_owned()) else {
+        let may_find_more =
+            !load.is_complete() && (shared.fetcher.has_sources() || self.arena.tier().held().on_device > 0);
+        let (true, Ok(permit)) = (may_find_more, Arc::clone(&self.waiting_loads).try_acquire_owned()) else {
             return Some(load.finish(shared, &self.ledger, is_counted));
         };
         let shared = Arc::clone(shared);
         let ledger = Arc::clone(&self.ledger);
         let answers = answers.clone();
-        let limits = Limits { deadline, computing: self.computing() };
+        let is_extended = self.extends_loads.load(Ordering::Relaxed);
         tokio::spawn(async move {
             let _permit = permit;
-            load.fetch(&fetcher, limits).await;
+            tokio::select! {
+                () = load.fetch(&shared.fetcher, limits) => {}
+                () = show_life(&answers, limits.stall / SIGNS), if is_extended => {}
+            }
             send(&answers, load.finish(&shared, &ledger, is_counted), call).await;
         });
         None
     }
 
-    /// Time that the engine takes to compute a block, if it has reported its speed.
-    fn computing(&self) -> Option<Duration> {
-        let tokens_per_s = self.prefill.load(Ordering::Relaxed);
-        let block_tokens = self.arena.contract().model_key.block_tokens.tokens();
-        (tokens_per_s > 0).then(|| Duration::from_secs_f64(block_tokens as f64 / f64::from(tokens_per_s)))
+    /// The limits of a load that begins now.
+    fn limits(&self, deadline: Duration) -> Limits {
+        let block_tokens = self.arena.contract().model_key.block_tokens.get();
+        let block_at = |tokens_per_s| Duration::from_secs(block_tokens.into()).checked_div(tokens_per_s);
+        let computing = block_at(self.prefill.load(Ordering::Relaxed));
+        if !self.extends_loads.load(Ordering::Relaxed) {
+            return Limits { computing, ..Limits::by(Instant::now() + deadline) };
+        }
+        let credit = block_at(TOKENS_PER_S_MIN).filter(|_| computing.is_none()).unwrap_or(Limits::LONGEST);
+        Limits { deadline: Instant::now() + Limits::LONGEST, stall: deadline, credit, computing }
     }
 
     /// Spawns a task that answers when `work` is done. Waits while there are [`LATE_ANSWERS_MAX`] of these.
@@ -285,6 +333,14 @@ impl Engine {
 
     fn with_ledger<T>(&self, act: impl FnOnce(&mut Ledger) -> T) -> T {
         act(self.ledger.lock().get_or_insert_default())
+    }
+}
+
+/// Tells the engine that its load goes on, until its connection is closed.
+async fn show_life(answers: &mpsc::Sender<Frame>, every: Duration) {
+    while !answers.is_closed() {
+        sleep(every).await;
+        drop(answers.try_send(ToEngine::Loading(Loading {}).frame(0)));
     }
 }
 

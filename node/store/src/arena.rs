@@ -3,6 +3,7 @@
 //! The tier is locked for table look-ups only, never while bytes are copied and never across an await: meanwhile, a
 //! reservation or a pin keeps the bytes in place.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Weak};
@@ -251,12 +252,21 @@ impl Arena {
     /// Removes every block for which `keep` is `false`, including those that are still being written. Locks the tier in
     /// steps, so that other callers wait for one step at most; blocks that engines store meanwhile may stay.
     pub fn clear(&self, mut keep: impl FnMut(&BlockHash) -> bool) -> Cleared {
+        let mut on_devices: HashSet<_> = self.tier().on_devices().iter().map(|candidate| candidate.block).collect();
         let mut cleared = Cleared::default();
         let mut from = 0;
         while let Some(step) = self.tier().clear(from..from + STEP_SLOTS, &mut keep) {
             cleared.removed += step.removed;
             cleared.kept += step.kept;
             from += STEP_SLOTS;
+        }
+        // Last, since a block may lose its slot meanwhile. Those that were written back meanwhile have got one.
+        on_devices.extend(self.tier().on_devices().iter().map(|candidate| candidate.block));
+        for block in on_devices {
+            match keep(&block) {
+                true => cleared.kept += 1,
+                false => cleared.removed += u64::from(self.tier().remove(&block)),
+            }
         }
         cleared
     }

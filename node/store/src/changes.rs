@@ -42,6 +42,11 @@ impl<T> ChangeLog<T> {
         self.grown = true;
     }
 
+    /// Has the reader notified although nothing was added.
+    pub(crate) fn notify(&mut self) {
+        self.grown = true;
+    }
+
     /// Whether changes were added since this was last called, so that the reader is notified once.
     pub fn has_grown(&mut self) -> bool {
         std::mem::take(&mut self.grown)

@@ -33,22 +33,26 @@ mod device;
 mod index;
 mod lock;
 mod pages;
+mod placement;
 mod recovery;
 mod removed;
 mod shortage;
 mod stats;
 mod tier;
+mod write_budget;
 mod writer;
 
-pub use admission::{Admission, AdmitAll, Candidate, SeenTwice};
+pub use admission::{Admission, AdmissionRule, Candidate, Prospect};
 pub use compression::{Compression, compress};
 pub use device::{Device, FileDevice, FileDeviceError};
 pub use index::INDEXED_BYTES;
 pub use lock::FolderLock;
 pub use pages::{PageBuffer, is_aligned};
+pub use placement::{DriveView, Placement, runs};
 pub use shortage::Shortage;
 pub use stats::DiskStats;
 pub use tier::{DiskCut, DiskError, DiskHeld, DiskOptions, DiskTier, SegmentHeld};
+pub use write_budget::{Supply, WriteBudget};
 pub use writer::{Appended, DiskBlock, DiskWriter, WriteError};
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Which slots of an arena one attachment has, reserved or pinned.
 //!
 //! An engine can commit, abort and release only what it took. When it is gone, everything can be given back at once.
-//! The [`HostTier`](crate::HostTier) cannot tell: it counts the pins of a slot, but not whose they are. For the next
+//! The [`HostTier`] cannot tell: it counts the pins of a slot, but not whose they are. For the next
 //! daemon, the region records what all ledgers have together ([`weft_attach::Region::given_out`]).
 
 use std::time::Instant;
@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 use weft_attach::{CommitSlot, SlotRef};
 use weft_types::{BlockHash, Owner, PartId};
 
-use crate::{Arena, PinnedBlock, Reservation, Written};
+use crate::{Arena, HostTier, PinnedBlock, Reservation, Written};
 
 /// Reservations and pins of one attachment. Dropping it gives nothing back: [`Ledger::release_all`] does.
 #[derive(Debug, Default)]
@@ -65,6 +65,40 @@ impl Ledger {
         now: Instant,
     ) -> Vec<Reservation> {
         let mut tier = arena.tier();
+        let reservations = self.reserve_in(&mut tier, arena, owner, blocks, max, now);
+        tier.link(blocks);
+        reservations
+    }
+
+    /// As [`Ledger::reserve`], for a [write-back](HostTier::begin_write_back). Blocks that are not wanted count as present.
+    pub fn reserve_backed(
+        &mut self,
+        arena: &Arena,
+        owner: Owner,
+        blocks: &[BlockHash],
+        max: usize,
+        now: Instant,
+    ) -> Vec<Reservation> {
+        let mut tier = arena.tier();
+        let (positions, wanted): (Vec<_>, Vec<_>) =
+            blocks.iter().copied().enumerate().filter(|(_, block)| tier.begin_write_back(block)).unzip();
+        let mut reservations = vec![Reservation::Present; blocks.len()];
+        for (at, reservation) in positions.into_iter().zip(self.reserve_in(&mut tier, arena, owner, &wanted, max, now))
+        {
+            reservations[at] = reservation;
+        }
+        reservations
+    }
+
+    fn reserve_in(
+        &mut self,
+        tier: &mut HostTier,
+        arena: &Arena,
+        owner: Owner,
+        blocks: &[BlockHash],
+        max: usize,
+        now: Instant,
+    ) -> Vec<Reservation> {
         let mut here = Vec::new();
         let mut reservations = Vec::with_capacity(blocks.len());
         for block in blocks {

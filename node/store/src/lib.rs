@@ -16,14 +16,15 @@
 //! # Invariants
 //! - a slot is in one state, and a block has at most one slot;
 //! - a block is not evicted while it is pinned, reserved or being written, or while a lease or a promise to a client keeps it;
-//! - only `Complete` blocks are found, counted and reported. If several ranks write a block, it is complete when all
+//! - only `Complete` blocks are found. Those that an engine backs are reported, too.
+//!   If several ranks write a block, it is complete when all
 //!   have written their parts;
 //! - the [`ChangeLog`] has every block that was stored or removed, in order, or says that it overflowed.
 //!
 //! # Absent on purpose
 //! - the object tier: it is `weft-node`'s, which has a runtime; it writes [`disk::format`];
-//! - asking which other nodes have a block before it is evicted: the [`EvictionPolicy`] knows which blocks another node
-//!   has copied ([`HostTier::note_copy`]), and no more.
+//! - asking which other nodes have a block before it is evicted: the tier knows which blocks another node
+//!   has copied ([`HostTier::cede`]), and no more.
 
 mod arena;
 mod at_rest;
@@ -32,8 +33,10 @@ mod changes;
 pub mod disk;
 mod ledger;
 mod numa;
+mod offered;
 mod places;
 mod policy;
+mod recent;
 mod tenants;
 mod tier;
 
@@ -42,9 +45,11 @@ pub use at_rest::{AtRestKeys, AtRestSecrets, Unreadable};
 pub use budget::{BudgetError, MemoryBudget, MemoryShare};
 pub use changes::{ChangeLog, TierChange};
 pub use ledger::{Committed, Ledger, LedgerError};
+pub use offered::OfferedBlock;
 pub use places::PlaceTable;
-pub use policy::{EvictionPolicy, HitYield, Lru};
+pub use policy::{EvictionPolicy, HitYield, Lru, Standing};
 pub use tenants::{Account, TenantShare, Tenants};
 pub use tier::{
-    Cleared, Durations, Held, HostTier, LeasedKeys, Offer, Pinned, Reservation, SlotError, Turnover, Use, Written,
+    Cleared, DeviceId, Durations, Held, HostTier, LeasedKeys, Offer, Pinned, Recaller, Reservation, SlotError,
+    Turnover, Use, Written,
 };

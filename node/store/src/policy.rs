@@ -18,6 +18,15 @@ pub use hit_yield::HitYield;
 pub(crate) use lists::Lists;
 pub use lru::Lru;
 
+/// What a block has earned.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Standing {
+    /// Uses after the first.
+    pub uses: u8,
+    /// Its session is expected to go on.
+    pub expected: bool,
+}
+
 /// An order of eviction over the slots that hold complete blocks. Whether a slot may be evicted at all is not up to the
 /// policy: pins and leases decide that.
 ///
@@ -33,8 +42,15 @@ pub trait EvictionPolicy: fmt::Debug + Send {
     /// The block's session is expected to go on.
     fn expect(&mut self, _: SlotIndex) {}
 
-    /// Another node copied the block: until it is used again, it is worth less than others like it.
-    fn copied(&mut self, _: SlotIndex) {}
+    /// What a block has earned so far.
+    fn standing(&self, _: SlotIndex) -> Standing {
+        Standing::default()
+    }
+
+    /// A block is back from a device, where it has earned this. It is recent, but was not used.
+    fn restore(&mut self, slot: SlotIndex, _: Standing) {
+        self.touch(slot);
+    }
 
     /// The slot is no longer complete: its block was evicted.
     fn evict(&mut self, slot: SlotIndex);

@@ -4,15 +4,17 @@
 //! took. The tier cannot check that, since it only counts pins; for engines, a [`crate::Ledger`] does. A call that does
 //! not fit a slot's state is an error.
 
-mod awaited;
+mod backed;
 mod claims;
 mod handover;
 mod leased;
 mod moves;
+mod notes;
 mod offers;
 mod parts;
 mod requested;
 mod resume;
+mod spare;
 mod tenants;
 mod turnover;
 
@@ -24,16 +26,20 @@ use hashbrown::HashTable;
 use weft_attach::{SlotIndex, SlotJournal, SlotRecord, SlotRef};
 use weft_types::{BlockHash, Checksum, IndexKey, Owner};
 
-use self::awaited::Awaited;
+use self::backed::Devices;
+pub use self::backed::{DeviceId, Recaller};
 use self::claims::Claim;
 pub use self::leased::LeasedKeys;
+use self::notes::Notes;
 pub use self::offers::Offer;
 use self::parts::Gathering;
 pub use self::parts::Written;
 use self::requested::Requested;
+use self::spare::Spares;
 use self::tenants::Owned;
 pub use self::tenants::Use;
 pub use self::turnover::{Durations, Turnover};
+use crate::recent::Recent;
 use crate::{Account, ChangeLog, EvictionPolicy, Tenants, TierChange};
 
 /// Least capacity of the change log, in changes: 2 MiB, which lasts for about a second while small blocks come and go.
@@ -58,7 +64,18 @@ pub struct HostTier {
     leased: Arc<LeasedKeys>,
     /// Blocks that clients asked to have kept.
     requested: Requested,
-    awaited: Awaited,
+    /// Blocks that were asked for before they were stored.
+    awaited: Recent<()>,
+    /// For blocks that are expected, the name of the one before.
+    parents: Recent<u64>,
+    devices: Devices,
+    spares: Spares,
+    /// Number of loads, which wraps around.
+    loads: u32,
+    /// Complete blocks that wait for the tier below.
+    waiting: usize,
+    /// When that tier last settled an offer, or had none open.
+    settled_at: u32,
     /// Slots whose blocks are kept from eviction by something else than a pin.
     claims: BTreeSet<(Claim, SlotIndex)>,
     /// Complete blocks that may not be evicted now: there is a pin or a claim on them, or both.
@@ -94,6 +111,7 @@ struct Slot {
     owner: Owner,
     /// Account of the owner, which may be shared with others.
     account: Account,
+    notes: Notes,
     state: State,
 }
 
@@ -129,8 +147,10 @@ struct Kept {
     used: bool,
     /// It was queued for the tier below because it is about to be evicted.
     offered: bool,
-    /// It was pinned and passed to the tier below.
+    /// The tier below has taken or declined it.
     shown: bool,
+    /// Offers of it that the tier below has not settled.
+    open_offers: u8,
     /// When it became complete, or was restored after a restart.
     stored_at: u32,
     /// When it was last requested, or else when it was stored.
@@ -174,7 +194,11 @@ pub struct Held {
     pub reserved: usize,
     /// Slots whose block was removed, but is still pinned.
     pub evicting: usize,
-    /// Blocks that were evicted since the start.
+    /// Blocks without a slot that an engine backs.
+    pub on_device: usize,
+    /// Copies that made room since the start, because a device or another node had the block.
+    pub dropped_spares: u64,
+    /// Other blocks that were evicted since the start.
     pub evicted: u64,
     /// Of those, blocks whose tenant was over its quota.
     pub over_quota: u64,
@@ -220,6 +244,7 @@ impl HostTier {
             block: BlockHash::ROOT,
             owner: Owner::NOBODY,
             account: Account::OTHERS,
+            notes: Notes::default(),
             state: State::Free,
         };
         Self {
@@ -233,7 +258,13 @@ impl HostTier {
             held: Held::default(),
             leased: Arc::default(),
             requested: Requested::default(),
-            awaited: Awaited::default(),
+            awaited: Recent::default(),
+            parents: Recent::default(),
+            devices: Devices::default(),
+            spares: Spares::new(slots),
+            loads: 0,
+            waiting: 0,
+            settled_at: 0,
             claims: BTreeSet::new(),
             unevictable: 0,
             handed: 0,
@@ -294,7 +325,9 @@ impl HostTier {
     /// Lists a block in a vacant slot. The caller then sets the slot's state.
     fn occupy(&mut self, index: SlotIndex, owner: Owner, account: Account, block: &BlockHash) {
         self.owned.take(account, self.held.evicted);
+        let notes = self.first_notes(block);
         let slot = &mut self.slots[index.index()];
+        slot.notes = notes;
         slot.generation = slot.generation.wrapping_add(1);
         slot.block = *block;
         slot.owner = owner;
@@ -315,27 +348,34 @@ impl HostTier {
 
     /// Completes a block that [occupies](HostTier::occupy) a slot.
     fn complete(&mut self, at: SlotIndex, checksum: Checksum, handed: bool) {
+        let Slot { block, owner, account, .. } = self.slots[at.index()];
+        let backed = self.devices.get(&block).copied();
         let kept = Kept {
             checksum,
             pins: 0,
             claim: None,
             handed,
-            used: false,
+            used: backed.is_some_and(|backed| backed.used),
+            open_offers: 0,
             offered: false,
             shown: false,
             stored_at: self.now,
             asked_at: self.now,
         };
         self.change(at, |state| *state = State::Complete(kept));
-        let Slot { block, owner, account, .. } = self.slots[at.index()];
         self.owned.insert(account, at);
         self.review(at);
         self.policy.insert(at, &block);
-        if self.awaited.take(&block) {
+        if self.awaited.take(block.name()).is_some() {
             self.note_use(at);
         }
         self.new_since_look += 1;
-        self.changes.push(TierChange::Stored(block));
+        if backed.is_some() {
+            self.held.on_device -= 1;
+            self.note_new_offers();
+        } else {
+            self.changes.push(TierChange::Stored(block));
+        }
         if let Some(journal) = &mut self.journal {
             journal.write(at, &SlotRecord { block, checksum, owner });
         }
@@ -391,13 +431,17 @@ impl HostTier {
     /// Pins the longest leading run of a prefix that is in the tier, and counts it as used.
     pub fn pin_leading(&mut self, prefix: &[BlockHash]) -> Vec<Pinned> {
         let run: Vec<_> = prefix.iter().map_while(|block| self.pin(block)).collect();
-        self.traffic += run.len() as u64;
         for pinned in run.iter().rev() {
-            self.note_use(pinned.slot.slot);
-            self.touch_slot(pinned.slot.slot);
-            self.count_reuse(pinned.slot.slot);
+            self.use_slot(pinned.slot.slot);
         }
         run
+    }
+
+    fn use_slot(&mut self, slot: SlotIndex) {
+        self.traffic += 1;
+        self.note_use(slot);
+        self.touch_slot(slot);
+        self.count_reuse(slot);
     }
 
     /// Releases a pin.
@@ -419,9 +463,7 @@ impl HostTier {
     /// Marks a prefix as used. Its blocks are touched from the last to the first, so that the first stay longest.
     pub fn touch(&mut self, prefix: &[BlockHash]) {
         for block in prefix.iter().rev() {
-            if let Some(slot) = self.find(block)
-                && self.slots[slot.index()].is_complete()
-            {
+            if let Some(slot) = self.find_complete(block) {
                 self.touch_slot(slot);
             }
         }
@@ -430,13 +472,10 @@ impl HostTier {
     fn touch_slot(&mut self, slot: SlotIndex) {
         self.policy.touch(slot);
         self.new_since_look += 1;
-        self.owned.touch(self.slots[slot.index()].account, slot, self.held.evicted);
-    }
-
-    /// Notes that another node copies the block, which is pinned for that.
-    pub fn note_copy(&mut self, at: SlotRef) {
-        if self.is_complete(at) {
-            self.policy.copied(at.slot);
+        let account = self.slots[slot.index()].account;
+        self.owned.touch(account, slot, self.held.evicted);
+        if self.spares.contains(slot) {
+            self.owned.make_coldest(account, slot);
         }
     }
 
@@ -452,7 +491,8 @@ impl HostTier {
     /// Removes a block, so that it is no longer found. Its slot is freed at once, or with its last pin. `false` if it
     /// is not complete: if it is being written, it is removed when it is committed ([`HostTier::commit_pinned`]).
     pub fn remove(&mut self, block: &BlockHash) -> bool {
-        let Some(index) = self.find(block) else { return false };
+        let was_on_device = self.end_backing(block, u64::MAX);
+        let Some(index) = self.find(block) else { return was_on_device };
         match &mut self.slots[index.index()].state {
             State::Reserved { removed, .. } => {
                 *removed = true;
@@ -470,12 +510,18 @@ impl HostTier {
 
     /// Ends a complete block. The caller has updated the policy already.
     fn drop_complete(&mut self, index: SlotIndex, kept: &Kept) {
-        let Slot { block, account, .. } = self.slots[index.index()];
+        let Slot { block, account, notes, .. } = self.slots[index.index()];
         self.unlist(&block, index);
         if let Some(journal) = &mut self.journal {
             journal.erase(index);
         }
-        self.changes.push(TierChange::Removed(block));
+        match self.devices.get_mut(&block.index_key()) {
+            Some(backed) => {
+                backed.notes = notes;
+                self.held.on_device += 1;
+            }
+            None => self.changes.push(TierChange::Removed(block)),
+        }
         self.owned.remove(index);
         self.owned.give(account);
         if let Some(claim) = kept.claim {
@@ -506,7 +552,7 @@ impl HostTier {
     /// Whether the block can be found.
     #[must_use]
     pub fn contains(&self, block: &BlockHash) -> bool {
-        self.find(block).is_some_and(|slot| self.slots[slot.index()].is_complete())
+        self.find_complete(block).is_some()
     }
 
     /// Whether a slot still holds the same block, and it can be found.
@@ -548,6 +594,10 @@ impl HostTier {
         self.blocks.find(block.name(), |slot| self.slots[slot.index()].block.index_key() == *block).copied()
     }
 
+    fn find_complete(&self, block: &BlockHash) -> Option<SlotIndex> {
+        self.find(block).filter(|slot| self.slots[slot.index()].is_complete())
+    }
+
     /// Removes a block from the table that [`HostTier::find`] searches.
     fn unlist(&mut self, block: &BlockHash, index: SlotIndex) {
         if let Ok(found) = self.blocks.find_entry(block.name(), |slot| *slot == index) {
@@ -576,6 +626,10 @@ impl HostTier {
             self.fresh += 1;
             return Some(SlotIndex(self.fresh - 1));
         }
+        if let Some(spare) = self.spare_slot() {
+            self.evict(spare);
+            return self.free.pop();
+        }
         // Nothing can be evicted. The policy would search all slots to find that out.
         if self.unevictable == self.held.complete {
             return None;
@@ -589,6 +643,12 @@ impl HostTier {
 
     fn evict(&mut self, victim: SlotIndex) {
         let Some(kept) = self.slots[victim.index()].kept().copied() else { return };
+        if self.spares.contains(victim) {
+            self.policy.remove(victim);
+            self.drop_complete(victim, &kept);
+            self.held.dropped_spares += 1;
+            return;
+        }
         self.policy.evict(victim);
         self.count_lifetime(&kept);
         self.drop_complete(victim, &kept);
@@ -608,10 +668,21 @@ impl HostTier {
         let before = state.counts();
         change(state);
         let Held { complete, pinned, leased, promised, reserved, evicting, .. } = &mut self.held;
-        let numbers = [complete, pinned, leased, reserved, evicting, &mut self.unevictable, &mut self.handed, promised];
+        let numbers = [
+            complete,
+            pinned,
+            leased,
+            reserved,
+            evicting,
+            &mut self.unevictable,
+            &mut self.handed,
+            promised,
+            &mut self.waiting,
+        ];
         for (number, (before, after)) in numbers.into_iter().zip(before.into_iter().zip(state.counts())) {
             *number = *number + usize::from(after) - usize::from(before);
         }
+        self.review_spare(slot);
     }
 
     /// Changes the complete block in a slot, and updates the totals of the tier.
@@ -643,19 +714,29 @@ impl Slot {
 }
 
 impl State {
-    /// Whether a slot in this state counts as complete, pinned, leased, reserved, evicting, unevictable, handed, and
-    /// promised.
-    fn counts(&self) -> [bool; 8] {
+    /// Whether a slot in this state counts as complete, pinned, leased, reserved, evicting, unevictable, handed,
+    /// promised, and waiting.
+    fn counts(&self) -> [bool; 9] {
         match self {
-            Self::Free => [false; 8],
-            Self::Reserved { handed, .. } => [false, false, false, true, false, false, *handed, false],
-            Self::Complete(Kept { pins, claim, handed, used, .. }) => {
+            Self::Free => [false; 9],
+            Self::Reserved { handed, .. } => [false, false, false, true, false, false, *handed, false, false],
+            Self::Complete(Kept { pins, claim, handed, used, open_offers, .. }) => {
                 let pinned = *pins > 0;
                 let leased = matches!(claim, Some(Claim::Lease(_)));
                 let promised = *claim == Some(Claim::Promise);
-                [true, pinned, leased, false, false, pinned || claim.is_some(), *handed && !used, promised]
+                [
+                    true,
+                    pinned,
+                    leased,
+                    false,
+                    false,
+                    pinned || claim.is_some(),
+                    *handed && !used,
+                    promised,
+                    *open_offers > 0,
+                ]
             }
-            Self::Evicting { .. } => [false, false, false, false, true, false, false, false],
+            Self::Evicting { .. } => [false, false, false, false, true, false, false, false, false],
         }
     }
 }

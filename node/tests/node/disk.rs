@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use weft_node::{BindError, Config, DiskAdmission, DiskConfig, Folders, Node};
+use weft_node::{AdmissionRule, BindError, Config, DiskConfig, Folders, Node};
 use weft_node_client::{LoadSource, NodeClient};
 use weft_service::telemetry::Telemetry;
 use weft_types::{BlockHash, ByteSize};
@@ -159,7 +159,7 @@ async fn blocks_of_an_engine_that_left_outlive_a_daemon_that_is_stopped() {
     let start = async |telemetry: &Telemetry| {
         let admit_all = |config: &mut Config| {
             with_disk(host.path().join("disk"))(config);
-            config.disk.as_mut().unwrap().admission = DiskAdmission::All;
+            config.disk.as_mut().unwrap().admission = AdmissionRule::All;
         };
         let node = Node::bind(host.config(admit_all), telemetry).await.unwrap();
         world::eventually(async || (metric(telemetry, "weft_node_disk_phase", "open") == 1.0).then_some(())).await;

@@ -38,7 +38,7 @@ impl Fleet {
             config.name = name.parse().unwrap();
             config.metadata = vec![self.group.addr].into();
             config.identity = Some(identity);
-            config.fetch_deadline = DEADLINE;
+            config.fetch_deadline = Some(DEADLINE);
             config.lookup_deadline = DEADLINE;
         })
     }

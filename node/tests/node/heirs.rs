@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use weft_node::{Config, DiskAdmission, DiskConfig, Node, ObjectConfig};
+use weft_node::{AdmissionRule, Config, DiskConfig, Node, ObjectConfig};
 use weft_node_client::Identity;
 use weft_service::telemetry::Telemetry;
 use weft_transport::{Fabric, Metrics, Profile, Routes};
@@ -41,7 +41,7 @@ fn with_bucket(folder: &Path) -> impl FnOnce(&mut Config) {
     let url = format!("file://{}", folder.display());
     |config| {
         config.object =
-            Some(ObjectConfig { admission: DiskAdmission::All, ..ObjectConfig::new(url, ByteSize::from_mib(128)) })
+            Some(ObjectConfig { admission: AdmissionRule::All, ..ObjectConfig::new(url, ByteSize::from_mib(128)) })
     }
 }
 
@@ -108,7 +108,7 @@ async fn nobody_inherits_if_the_record_is_damaged() {
 async fn blocks_on_a_disk_are_inherited_without_a_list_of_contracts() {
     let [before, after] = [Host::new(), Host::new()];
     let path = before.path().join("disk");
-    let disk = Some(DiskConfig { admission: DiskAdmission::All, ..DiskConfig::new(path, ByteSize::from_mib(16)) });
+    let disk = Some(DiskConfig { admission: AdmissionRule::All, ..DiskConfig::new(path, ByteSize::from_mib(16)) });
     let telemetry = Telemetry::for_tests();
     let node = Node::bind(before.config(|config| config.disk = disk.clone()), &telemetry).await.unwrap();
     use_without_identity(&before).await;

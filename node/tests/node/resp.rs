@@ -172,7 +172,7 @@ async fn values_that_nobody_read_survive_a_restart_if_the_disk_admits_them() {
         let path = host.path().join("disk");
         let size = ByteSize::from_mib(32);
         config.disk = Some(weft_node::DiskConfig {
-            admission: weft_node::DiskAdmission::All,
+            admission: weft_node::AdmissionRule::All,
             ..weft_node::DiskConfig::new(path, size)
         });
     };

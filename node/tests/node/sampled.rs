@@ -5,7 +5,7 @@ use std::time::Duration;
 use weft_index::{Change, Level, Report, ReportForm};
 use weft_metadata::Metadata;
 use weft_metadata_client::MetadataClient;
-use weft_node::{Config, DiskAdmission, DiskConfig, Node};
+use weft_node::{AdmissionRule, Config, DiskConfig, Node};
 use weft_node_client::{LoadSource, NodeClient};
 use weft_service::telemetry::Telemetry;
 use weft_transport::{Fabric, Identity, Metrics, Profile};
@@ -150,7 +150,7 @@ async fn a_prompt_without_a_landmark_is_found_on_one_of_many_disks_even_after_a_
     }
     let config = |number| Config { metadata: vec![member.addr()].into(), ..fleet.config(number) };
     let disk = DiskConfig::new(fleet.path(0).join("disk"), ByteSize::from_mib(16));
-    let disk = Some(DiskConfig { admission: DiskAdmission::All, ..disk });
+    let disk = Some(DiskConfig { admission: AdmissionRule::All, ..disk });
     let mut with_disk = Config { disk, ..config(0) };
     with_disk.drain.within = Duration::ZERO;
     let telemetry = Telemetry::for_tests();

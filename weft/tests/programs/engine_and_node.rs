@@ -54,7 +54,7 @@ impl World {
         // Computing is slow, so that loading is always preferred, and has enough time on a busy machine: as much as
         // computing would take.
         config.pace = Pace { prefill_tokens_per_s: 10, speed: 1.0, ..Pace::default() };
-        config.load_deadline = Duration::from_secs(20);
+        config.load_deadline = Some(Duration::from_secs(20));
         config.node_deadline = Duration::from_secs(20);
         config
     }

@@ -3,11 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "a helper of tests that cannot go on fails the test")]
 
 use weft_attach::{
-    AttachmentId, Commit, CommitSlot, Committed, Counts, Describe, Described, DescribedRow, Description, Detach,
+    AttachmentId, Back, Commit, CommitSlot, Committed, Counts, Describe, Described, DescribedRow, Description, Detach,
     DeviceChanged, Draining, Geometry, Hello, Identified, Identify, Identity, InTiers, Join, Load, LoadAfter, Loaded,
-    LoadedAfter, LoadedSlot, LoadedUsable, Mismatch, Off, Prefill, Refused, Release, Replace, Reserve, Reserved,
-    ReservedBlock, Revise, Serving, ServingQuery, SlotIndex, SlotRef, Source, ToEngine, ToNode, Touch,
-    UnidentifiedReason, Welcome,
+    LoadedAfter, LoadedSlot, LoadedUsable, Loading, Mismatch, Off, Prefill, Profile, Recall, Refused, Release, Replace,
+    Reserve, Reserved, ReservedBlock, Revise, Serving, ServingQuery, SlotIndex, SlotRef, Source, ToEngine, ToNode,
+    Touch, UnidentifiedReason, Welcome, Withdraw,
 };
 use weft_types::{BlockHash, Checksum, Contract, Incarnation, ModelKey, Owner, Part};
 
@@ -225,9 +225,9 @@ fn the_rest_of_a_prompt() {
     let blocks = vec![LoadedSlot { slot: slot(5, 6), source: Source::Host }];
     let hit = LoadedUsable { blocks, tails: Vec::new(), matched: 2 };
     to_engine(
-        &ToEngine::LoadedAfter(LoadedAfter { hit, stored: 3, has_room: true }),
+        &ToEngine::LoadedAfter(LoadedAfter { hit, stored: 3, has_room: true, wants_backing: true }),
         33,
-        "01 050600 00 02  03 01 -- a usable prefix, stored, room",
+        "01 050600 00 02  03 01 01 -- a usable prefix, stored, room, backing",
     );
 }
 
@@ -269,4 +269,17 @@ proptest::proptest! {
         let (kind, bytes) = message.encode();
         proptest::prop_assert_eq!(ToNode::decode(kind as u16, &bytes).unwrap(), Some(message));
     }
+}
+
+#[test]
+fn long_loads_and_backed_blocks() {
+    to_node(&ToNode::Profile(Profile { device_blocks: 9, extends_loads: true }), 34, "09 01 -- blocks, extends");
+    to_engine(&ToEngine::Loading(Loading {}), 35, "");
+    let blocks = || vec![hash(0x11)];
+    let owner = Owner::from_bytes([0xbb; 8]);
+    let one = format!("20 {}", "11".repeat(32));
+    to_node(&ToNode::Back(Back { blocks: blocks(), owner }), 36, &format!("{one} bbbbbbbbbbbbbbbb"));
+    to_node(&ToNode::Withdraw(Withdraw { blocks: blocks() }), 37, &one);
+    to_node(&ToNode::WriteBack(Reserve { blocks: blocks(), owner }), 38, &format!("{one} bbbbbbbbbbbbbbbb"));
+    to_engine(&ToEngine::Recall(Recall { blocks: blocks() }), 39, &one);
 }

@@ -94,7 +94,8 @@ async fn a_reservation_is_given_back_when_its_commit_cannot_be_sent() {
         others.extend(std::iter::from_fn(|| link.start_call(&DETACH)));
     };
     let mut fill = Fill::Each(&mut fill);
-    let storing = store(&link, Owner::NOBODY, &[BLOCK, BLOCK], &mut fill, LONG);
+    let request = crate::store::of(Owner::NOBODY);
+    let storing = store(&link, &request, &[BLOCK, BLOCK], &mut fill, LONG);
     let serving = async {
         let (_, call) = daemon.receive().await;
         daemon.answer(&granted_slot(), call).await;
@@ -116,7 +117,8 @@ async fn no_more_is_stored_than_was_committed_whatever_the_daemon_says() {
     let (link, mut daemon) = Daemon::with_engine();
     let mut fill = |_, slot: &mut [u8]| slot.fill(1);
     let mut fill = Fill::Each(&mut fill);
-    let storing = store(&link, Owner::NOBODY, &[BLOCK, BLOCK], &mut fill, LONG);
+    let request = crate::store::of(Owner::NOBODY);
+    let storing = store(&link, &request, &[BLOCK, BLOCK], &mut fill, LONG);
     let serving = async {
         let (_, call) = daemon.receive().await;
         daemon.answer(&granted_slot(), call).await;
@@ -134,7 +136,8 @@ async fn a_prompt_that_is_longer_than_the_memory_keeps_its_front() {
     let blocks: Vec<_> = (0..10).map(|byte| BlockHash::from_bytes([byte; 32])).collect();
     let mut fill = |_, slot: &mut [u8]| slot.fill(1);
     let mut fill = Fill::Each(&mut fill);
-    let storing = store(&link, Owner::NOBODY, &blocks, &mut fill, LONG);
+    let request = crate::store::of(Owner::NOBODY);
+    let storing = store(&link, &request, &blocks, &mut fill, LONG);
     let serving = async {
         let mut slots = (0..8).map(|slot| SlotRef { slot: SlotIndex(slot), generation: 1 });
         let mut ordered = Vec::new();

@@ -92,7 +92,7 @@ async fn a_folder_that_cannot_be_opened_does_not_stop_a_node_with_other_drives()
         FileDeviceError::Io { operation: "make the folder", directory: "/a".into(), source: Errno::ACCESS.into() };
     let unmounted = move || Err(DiskFault::Folder { path: "/a".into(), source });
     let drives: Vec<(u8, Before)> = vec![(0, Box::new(unmounted)), (1, Box::new(|| Ok(())))];
-    let world = World::of_drives(&folder(), WORKS, Box::new(AdmitAll), drives).await;
+    let world = World::of_drives(&folder(), WORKS, AdmissionRule::All, drives).await;
     until(|| world.disk.stats().is_some()).await;
     spread(&world, &prefix(3)).await;
     let tiers = Tiers { arenas: Arc::clone(&world.arenas), disk: Some(Arc::clone(&world.disk)), objects: None };

@@ -81,7 +81,7 @@ async fn no_load_waits_for_a_probe() {
     peers.measured(&holder, slow, Instant::now() - Duration::from_secs(2));
     let begun = Instant::now();
     let mut run = Vec::new();
-    let limits = Limits { deadline: begun + LONG, computing: Some(LONG) };
+    let limits = Limits { computing: Some(LONG), ..Limits::by(begun + LONG) };
     fetcher.extend(&here.lease, Owner::NOBODY, &blocks, &mut run, limits).await;
     assert!(run.is_empty() && begun.elapsed() < LONG);
     probed.notified().await;
@@ -95,7 +95,7 @@ async fn a_tier_that_was_too_slow_for_a_while_is_probed() {
         let pace = Mutex::new(Pace::default());
         let mut wanted = (0..100).collect();
         pace.lock().observe(TOO_SLOW, Instant::now() - ago);
-        let mut limits = Limits { deadline: Instant::now(), computing: COMPUTING };
+        let mut limits = Limits { computing: COMPUTING, ..Limits::by(Instant::now()) };
         let computed = fetcher.leave_to_compute(&here.lease, &mut wanted, &pace, &mut limits);
         (wanted.len(), computed.len())
     };
@@ -138,7 +138,8 @@ async fn an_engine_waits_no_longer_than_it_would_compute() {
     let (fetcher, _) = here.fetcher(vec![holder]);
     let mut run = Vec::new();
     // Computing all ten takes ten seconds, and the load may lose a quarter of that.
-    let limits = Limits { deadline: Instant::now() + Duration::from_secs(8), computing: Some(Duration::from_secs(1)) };
+    let limits =
+        Limits { computing: Some(Duration::from_secs(1)), ..Limits::by(Instant::now() + Duration::from_secs(8)) };
     fetcher.extend(&here.lease, Owner::NOBODY, &blocks, &mut run, limits).await;
     assert!(Instant::now() < limits.deadline, "it did not wait for its deadline");
     check(run, &blocks[..3]);

@@ -38,7 +38,7 @@ fn node() -> Arc<Shared> {
         policy: SocketPolicy::default(),
         tiers,
         quarantine: Quarantine::new(metrics.quarantined_slots.clone(), tasks.clone()),
-        fetcher: None,
+        fetcher: crate::fixtures::fetcher(),
         reporter: None,
         engines: Arc::default(),
         contracts,

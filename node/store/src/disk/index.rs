@@ -215,6 +215,10 @@ impl Index {
         Some(found(place, self.segments[place.segment as usize].generation, entry))
     }
 
+    pub(super) fn has_name(&self, name: u64) -> bool {
+        self.places.find(name, |place| self.entry(SegmentPlace::unpacked(place)).block.name() == name).is_some()
+    }
+
     /// Adds a record, which replaces an earlier one of the same block. A tombstone only removes the earlier one.
     pub(super) fn insert(&mut self, segment: u32, written: FooterEntry) {
         let known = self.forget(&written.block).is_some();

@@ -241,6 +241,12 @@ impl DiskTier {
         self.index.lock().find(block).is_some()
     }
 
+    /// Whether it has a block of this [name](BlockHash::name).
+    #[must_use]
+    pub fn has_name(&self, name: u64) -> bool {
+        self.index().has_name(name)
+    }
+
     /// Reads a block into the first bytes of `into`, and returns the checksum made by its writer. Nothing is copied if
     /// `into` has whole, aligned pages, as slots of an arena do. A compressed block is restored into `into`.
     ///

@@ -7,24 +7,19 @@
 //!
 //! Among these candidates, the oldest is evicted, as with LRU, unless another yields clearly less ([`Odds`]). So blocks
 //! that were used once leave before those that were used again, and a load far too large for the tier does not flush
-//! everything. A block that another node has copied yields less: if it is needed again, it can be fetched instead of
-//! computed.
+//! everything.
 
 use weft_attach::SlotIndex;
 use weft_types::BlockHash;
 
-use super::EvictionPolicy;
 use super::departed::{Departed, Trace};
 use super::lists::Lists;
 use super::odds::{CLASSES, Odds, USES};
+use super::{EvictionPolicy, Standing};
 
 /// A candidate is evicted in place of the oldest if it yields less than half as much: counts are noisy, and LRU is
 /// seldom far wrong.
 const CLEARLY: f32 = 0.5;
-
-/// Factor for the yield of a block that another node has copied: it is evicted in place of the oldest unless it yields
-/// twice as much.
-const COPIED: f32 = CLEARLY / 2.0;
 
 /// Evicts blocks by their expected hits, learned from earlier ones. Takes some 50 bytes a slot, and as much for each
 /// evicted block that it remembers.
@@ -54,8 +49,6 @@ struct Known {
     moved: u64,
     /// Uses that counted, after the first.
     uses: u8,
-    /// Another node has copied it since it was last used.
-    copied: bool,
     /// A session that uses it is, or was, expected to go on. Never taken back: then a block would have to be in a lower
     /// list than those behind it.
     expected: bool,
@@ -113,7 +106,7 @@ impl HitYield {
                 continue;
             }
             lower = known.moved;
-            let yields = self.odds.of(class, self.evicted - known.since) * if known.copied { COPIED } else { 1.0 };
+            let yields = self.odds.of(class, self.evicted - known.since);
             // Each candidate is older than those before it: the last one is the oldest of all.
             first = Some((class, yields));
             if least.is_none_or(|(_, other)| yields < other) {
@@ -145,7 +138,6 @@ impl EvictionPolicy for HitYield {
         self.lists.unlink(slot);
         self.count(slot);
         self.push(slot);
-        self.slots[slot.index()].copied = false;
     }
 
     fn expect(&mut self, slot: SlotIndex) {
@@ -154,8 +146,16 @@ impl EvictionPolicy for HitYield {
         self.push(slot);
     }
 
-    fn copied(&mut self, slot: SlotIndex) {
-        self.slots[slot.index()].copied = true;
+    fn standing(&self, slot: SlotIndex) -> Standing {
+        let Known { uses, expected, .. } = self.slots[slot.index()];
+        Standing { uses, expected }
+    }
+
+    fn restore(&mut self, slot: SlotIndex, Standing { uses, expected }: Standing) {
+        self.lists.unlink(slot);
+        let known = &mut self.slots[slot.index()];
+        *known = Known { uses, expected, counted: self.evicted, ..*known };
+        self.push(slot);
     }
 
     fn evict(&mut self, slot: SlotIndex) {

@@ -33,6 +33,15 @@ impl Lists {
         self.links[ends as usize].older = slot.0;
     }
 
+    /// Adds a slot that is in no list as the oldest of one.
+    pub(crate) fn push_oldest(&mut self, list: usize, slot: SlotIndex) {
+        let ends = self.ends(list);
+        let oldest = self.links[ends as usize].newer;
+        self.links[slot.index()] = Link { older: ends, newer: oldest };
+        self.links[oldest as usize].older = slot.0;
+        self.links[ends as usize].newer = slot.0;
+    }
+
     /// Takes a slot out of its list.
     pub(crate) fn unlink(&mut self, slot: SlotIndex) {
         let Link { older, newer } = self.links[slot.index()];

@@ -25,6 +25,9 @@ impl HostTier {
     /// Replaces the set of blocks that leases pin. [`HostTier::review_leases`] then applies it to the blocks that are
     /// here already.
     pub fn set_leased(&mut self, leased: Arc<LeasedKeys>) {
+        if self.held.on_device > 0 {
+            self.recall(&leased.in_order());
+        }
         self.leased = leased;
     }
 
@@ -45,15 +48,14 @@ impl HostTier {
         // Leases and promises must not exceed the limit: nothing would be left to give way.
         let room = (self.slots.len() / 2).saturating_sub(self.held.leased + self.requested.len());
         let max = max.min(self.promised_to(owner) + u32::try_from(room).unwrap_or(u32::MAX));
-        for (number, block) in blocks.iter().enumerate() {
-            if !self.requested.add(*block, owner, self.now, seconds, max) {
-                return number;
-            }
+        let kept = blocks.iter().take_while(|block| self.requested.add(**block, owner, self.now, seconds, max)).count();
+        for block in &blocks[..kept] {
             if let Some(slot) = self.find_key(block) {
                 self.review(slot);
             }
         }
-        blocks.len()
+        self.recall(&blocks[..kept]);
+        kept
     }
 
     /// Number of blocks that are promised to an owner.
@@ -71,6 +73,10 @@ impl HostTier {
     /// than others, and be in the tier below by then, as if they had been requested already.
     pub fn expect(&mut self, blocks: &[IndexKey]) {
         for block in blocks.iter().rev() {
+            if let Some(backed) = self.devices.get_mut(block) {
+                backed.standing.expected = true;
+                backed.used = true;
+            }
             if let Some(slot) = self.find_key(block).filter(|slot| self.slots[slot.index()].is_complete()) {
                 self.policy.expect(slot);
                 self.note_use(slot);

@@ -30,12 +30,7 @@ impl HostTier {
     #[must_use]
     pub fn by_worth(&self) -> Vec<Candidate> {
         let mut blocks = Vec::with_capacity(self.held.complete);
-        self.policy.coldest(self.slots.len(), &mut |at| {
-            let slot = &self.slots[at.index()];
-            let Some(kept) = slot.kept() else { return };
-            let leased = self.claim_on(&slot.block).is_some();
-            blocks.push(Candidate { block: slot.block, owner: slot.owner, used: kept.used, leased });
-        });
+        self.policy.coldest(self.slots.len(), &mut |at| blocks.extend(self.candidate_in(at)));
         blocks.reverse();
         blocks.sort_by_key(|candidate| (!candidate.leased, !candidate.used));
         blocks

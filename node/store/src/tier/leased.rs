@@ -29,6 +29,12 @@ impl LeasedKeys {
         self.0.contains_key(key)
     }
 
+    pub(super) fn in_order(&self) -> Vec<IndexKey> {
+        let mut keys: Vec<_> = self.0.keys().copied().collect();
+        keys.sort_by_cached_key(|key| self.0[key]);
+        keys
+    }
+
     /// Position of a block among them.
     pub(super) fn place(&self, key: &IndexKey) -> Option<u32> {
         self.0.get(key).copied()

@@ -37,10 +37,10 @@ impl HostTier {
         }
     }
 
-    /// Number of blocks that the tier below has not asked for yet.
+    /// Number of blocks that the tier below has neither pinned nor declined yet.
     #[must_use]
     pub fn queued_offers(&self) -> usize {
-        self.to_offer.as_ref().map_or(0, |queued| queued.len())
+        self.waiting
     }
 
     /// Blocks that were stored or requested since the start.

@@ -1,19 +1,21 @@
-//! Blocks that the host tier offers to the tier below: those that were used or leased, at once, so that they outlive
-//! this process; those that are about to be evicted; and all others when this process ends.
+//! Blocks that the host tier offers to the tier below: those that were used, leased or backed, at once, so that they outlive
+//! a crash; those that are about to be evicted, also for a tenant's quota or share; and all others when this process ends.
+//! A block that is ceded to another node is offered there.
 
 use std::collections::VecDeque;
 
 use weft_attach::{SlotIndex, SlotRef};
+use weft_types::{BlockHash, Owner};
 
-use super::{HostTier, Pinned, Slot, State};
+use super::{HostTier, Notes, Pinned, Slot, State};
 use crate::disk::Candidate;
 
 /// One in so many slots counts as about to be evicted: an eighth, which leaves enough time to write them.
-const WINDOW_SHARE: u32 = 8;
+const WINDOW_SHARE: usize = 8;
 
 /// Most blocks that count as about to be evicted: 4,096, or 8 GiB in blocks of 2 MiB. Finding them takes some 0.1 ms,
 /// while the tier is locked.
-const WINDOW_MAX: u32 = 4_096;
+const WINDOW_MAX: usize = 4_096;
 
 /// Blocks that are about to be evicted are searched for again once one in so many of them may be new: an eighth. So
 /// each new block costs a look at some eight slots, which takes 0.1 µs, however often offers are requested.
@@ -38,16 +40,15 @@ impl HostTier {
         self.to_offer.get_or_insert_default();
     }
 
-    /// Pins up to `max` blocks that the tier below should store, and at most an eighth of all. Each is offered once
-    /// after its first use, and once before it is evicted (again if it was used meanwhile). Empty before
+    /// Takes up to `max` blocks that the tier below should store, each to be [settled](HostTier::settle_offer). A block is
+    /// offered once after its first use, and once before it is evicted (again if it was used meanwhile). Empty before
     /// [`HostTier::make_offers`].
-    pub fn offers(&mut self, max: usize) -> Vec<Offer> {
-        let max = max.min((self.slots.len() / OFFERED_SHARE).max(1));
+    pub fn open_offers(&mut self, max: usize) -> Vec<(Candidate, SlotRef)> {
         let mut offers = Vec::new();
         while offers.len() < max {
             match self.to_offer.as_mut().and_then(VecDeque::pop_front) {
-                // Blocks that left meanwhile are skipped.
-                Some(at) => offers.extend(self.current(at).is_ok().then(|| self.offer(at.slot)).flatten()),
+                Some(at) if self.is_complete(at) => offers.extend(self.candidate_in(at.slot).map(|one| (one, at))),
+                Some(_) => {}
                 None if self.look_ahead() => {}
                 None => break,
             }
@@ -55,14 +56,44 @@ impl HostTier {
         offers
     }
 
+    /// The tier below has pinned a block, or declined it.
+    pub fn settle_offer(&mut self, at: SlotRef) {
+        self.settled_at = self.now;
+        if self.is_complete(at) {
+            self.change_kept(at.slot, |kept| {
+                kept.shown = true;
+                kept.open_offers = kept.open_offers.saturating_sub(1);
+            });
+        }
+    }
+
+    /// As [`HostTier::open_offers`], but pins and settles them at once, and so takes at most an eighth of all blocks.
+    pub fn offers(&mut self, max: usize) -> Vec<Offer> {
+        let mut offers = Vec::new();
+        for (candidate, at) in self.open_offers(max.min((self.slots.len() / OFFERED_SHARE).max(1))) {
+            offers.extend(self.pin_slot(at.slot).map(|pinned| Offer { candidate, pinned }));
+            self.settle_offer(at);
+        }
+        offers
+    }
+
+    /// Wakes the tier below, where no change is logged that would.
+    pub(super) fn note_new_offers(&mut self) {
+        if self.to_offer.is_some() {
+            self.changes.notify();
+        }
+    }
+
     /// Queues all blocks that leave this tier when its memory goes: each that was not offered yet, or was used; with
     /// `again`, those that the tier below did not take, too. Leased ones come first, then those that were requested,
     /// each from the latest on. Does nothing before [`HostTier::make_offers`].
     pub fn offer_rest(&mut self, again: bool) {
-        if self.to_offer.is_none() {
-            return;
+        let Some(queued) = self.to_offer.as_mut().map(std::mem::take) else { return };
+        for at in queued {
+            if self.is_complete(at) {
+                self.change_kept(at.slot, |kept| kept.open_offers = kept.open_offers.saturating_sub(1));
+            }
         }
-        self.to_offer = Some(VecDeque::new());
         for candidate in self.by_worth() {
             let Some(slot) = self.find(&candidate.block) else { continue };
             if again || candidate.used || self.slots[slot.index()].kept().is_some_and(|kept| !kept.shown) {
@@ -74,6 +105,7 @@ impl HostTier {
     /// Notes that a complete block was requested, or that an engine tried to store it again.
     pub(super) fn note_use(&mut self, slot: SlotIndex) {
         let was_used = self.slots[slot.index()].kept().is_some_and(|kept| kept.used);
+        self.slots[slot.index()].notes.is_ceded = false;
         self.change_kept(slot, |kept| {
             kept.used = true;
             kept.offered = false;
@@ -100,37 +132,62 @@ impl HostTier {
         };
         if let Some(to_offer) = self.to_offer.as_mut().filter(|to_offer| to_offer.len() < self.slots.len()) {
             to_offer.push_back(at);
+            if self.waiting == 0 {
+                self.settled_at = self.now;
+            }
+            self.change_kept(at.slot, |kept| kept.open_offers = kept.open_offers.saturating_add(1));
         }
     }
 
     /// Queues the blocks that are about to be evicted and were not offered yet. `false` if there are none, or if it is
     /// too early to search again.
     fn look_ahead(&mut self) -> bool {
-        let slots = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
-        let window = (slots / WINDOW_SHARE).clamp(1, WINDOW_MAX) as usize;
-        let room = self.room();
-        if self.to_offer.is_none() || room >= window || self.new_since_look < (window / NEW_SHARE).max(1) {
+        if self.to_offer.is_none() {
+            return false;
+        }
+        let all = window(self.slots.len());
+        let lacking = all.saturating_sub(self.room());
+        let tenants = self.pressed_tenants(lacking > 0, window);
+        let least = tenants.iter().map(|(_, blocks)| *blocks).fold(all, usize::min);
+        if (lacking == 0 && tenants.is_empty()) || self.new_since_look < (least / NEW_SHARE).max(1) {
             return false;
         }
         self.new_since_look = 0;
-        let mut new = Vec::new();
-        self.policy.coldest(window - room, &mut |slot| {
-            if self.slots[slot.index()].kept().is_some_and(|kept| !kept.offered) {
-                new.push(slot);
-            }
-        });
-        for slot in &new {
-            self.offer_before_eviction(*slot);
+        let mut coldest = Vec::new();
+        self.policy.coldest(lacking, &mut |slot| coldest.push(slot));
+        for (account, blocks) in tenants {
+            let own = self.owned.by_age(account).take(WINDOW_MAX);
+            coldest.extend(own.filter(|slot| !self.spares.contains(*slot)).take(blocks));
         }
-        !new.is_empty()
+        self.offer_coldest(&coldest)
     }
 
-    fn offer(&mut self, slot: SlotIndex) -> Option<Offer> {
-        let pinned = self.pin_slot(slot)?;
-        let Slot { block, owner, state, .. } = &mut self.slots[slot.index()];
-        let State::Complete(kept) = state else { return None };
-        kept.shown = true;
-        let candidate = Candidate { block: *block, owner: *owner, used: kept.used, leased: false };
-        Some(Offer { candidate: Candidate { leased: self.claim_on(&candidate.block).is_some(), ..candidate }, pinned })
+    /// Queues those of these blocks that would be lost, and were not offered yet. Returns whether there are any.
+    pub(super) fn offer_coldest(&mut self, coldest: &[SlotIndex]) -> bool {
+        let mut is_any = false;
+        for slot in coldest {
+            if !self.spares.contains(*slot) && self.slots[slot.index()].kept().is_some_and(|kept| !kept.offered) {
+                self.offer_before_eviction(*slot);
+                is_any = true;
+            }
+        }
+        is_any
     }
+
+    pub(super) fn candidate_in(&self, at: SlotIndex) -> Option<Candidate> {
+        let slot @ Slot { block, owner, notes, .. } = self.slots[at.index()];
+        let kept = slot.kept()?;
+        Some(Candidate { is_leaving: kept.offered, ..self.candidate(block, owner, kept.used, notes) })
+    }
+
+    pub(super) fn candidate(&self, block: BlockHash, owner: Owner, used: bool, notes: Notes) -> Candidate {
+        let parent = Some(notes.parent).filter(|name| *name != 0);
+        let leased = self.claim_on(&block).is_some();
+        Candidate { block, owner, parent, used, leased, is_leaving: false, is_shared: notes.is_shared }
+    }
+}
+
+/// How many of so many blocks count as about to be evicted.
+fn window(blocks: usize) -> usize {
+    (blocks / WINDOW_SHARE).clamp(1, WINDOW_MAX)
 }

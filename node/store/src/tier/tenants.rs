@@ -21,6 +21,9 @@ use super::{HostTier, State};
 use crate::policy::Lists;
 use crate::tenants::{Account, TenantShare, Tenants};
 
+/// Longest that blocks above a quota wait for a tier below that takes none.
+const OFFER_SECONDS_MAX: u32 = 2;
+
 /// Slots by tenant, least recently used first. Slots that leases keep are in no list, so that the search for a victim
 /// never meets them.
 #[derive(Debug)]
@@ -79,6 +82,19 @@ impl Owned {
             self.lists.push(account.index(), slot);
         }
         self.accounts[account.index()].active = evicted;
+    }
+
+    /// Makes a slot the first that its tenant's quota evicts.
+    pub(super) fn make_coldest(&mut self, account: Account, slot: SlotIndex) {
+        if self.lists.contains(slot) {
+            self.lists.unlink(slot);
+            self.lists.push_oldest(account.index(), slot);
+        }
+    }
+
+    /// A tenant's slots, the coldest first.
+    pub(super) fn by_age(&self, account: Account) -> impl Iterator<Item = SlotIndex> {
+        std::iter::successors(self.lists.oldest(account.index()), |slot| self.lists.newer(*slot))
     }
 
     /// Removes a slot: its block is gone, or a lease keeps it.
@@ -146,7 +162,7 @@ impl HostTier {
     /// Owners of these blocks, except for blocks that have none or are not here.
     #[must_use]
     pub fn owners(&self, blocks: &[BlockHash]) -> HashMap<BlockHash, Owner> {
-        let owner = |block: &BlockHash| Some((*block, self.slots[self.find(block)?.index()].owner));
+        let owner = |block: &BlockHash| Some((*block, self.owner(block)?));
         blocks.iter().filter_map(owner).filter(|(_, owner)| *owner != Owner::NOBODY).collect()
     }
 
@@ -156,9 +172,28 @@ impl HostTier {
         all.map(|((account, _), has)| Use { account, slots: has.slots }).filter(|found| found.slots > 0)
     }
 
-    /// Evicts up to `slots` of a tenant's coldest blocks; returns how many it did.
+    /// Evicts up to `slots` of a tenant's coldest blocks; returns how many go. Those that the tier below has yet to take
+    /// are left to a later call, unless it has taken nothing for seconds.
     pub fn trim(&mut self, account: Account, slots: usize) -> usize {
-        (0..slots).take_while(|_| self.evict_own(account)).count()
+        let evictable = self.owned.by_age(account).filter(|slot| self.slots[slot.index()].is_evictable());
+        let coldest: Vec<_> = evictable.take(slots).collect();
+        if self.offer_coldest(&coldest) {
+            self.note_new_offers();
+        }
+        let is_stuck = self.now - self.settled_at > OFFER_SECONDS_MAX;
+        for slot in &coldest {
+            if is_stuck || self.slots[slot.index()].kept().is_some_and(|kept| kept.open_offers == 0) {
+                self.evict_for_quota(*slot);
+            }
+        }
+        coldest.len()
+    }
+
+    /// The tenants whose quota or share is about to evict blocks, each with the `window` of its number of blocks.
+    pub(super) fn pressed_tenants(&self, is_full: bool, window: fn(usize) -> usize) -> Vec<(Account, usize)> {
+        let competes = is_full && self.uses().count() > 1;
+        let is_at_quota = |one: &Use| self.quota(one.account).is_some_and(|quota| one.slots + window(quota) > quota);
+        self.uses().filter(|one| competes || is_at_quota(one)).map(|one| (one.account, window(one.slots))).collect()
     }
 
     /// Number of blocks that a tenant may have; `None` if it is not limited.
@@ -177,9 +212,13 @@ impl HostTier {
     pub(super) fn evict_own(&mut self, account: Account) -> bool {
         let slots = &self.slots;
         let Some(victim) = self.owned.coldest(account, |slot| slots[slot.index()].is_evictable()) else { return false };
-        self.evict(victim);
-        self.held.over_quota += 1;
+        self.evict_for_quota(victim);
         true
+    }
+
+    fn evict_for_quota(&mut self, victim: SlotIndex) {
+        self.held.over_quota += u64::from(!self.spares.contains(victim));
+        self.evict(victim);
     }
 
     /// The slot to evict for a tenant's block. `victim` is the policy's choice.

@@ -42,15 +42,6 @@ fn ask(tier: &mut HostTier, chain: &[BlockHash]) -> usize {
     run.len()
 }
 
-/// Copies a chain to another node.
-fn copy(tier: &mut HostTier, chain: &[BlockHash]) {
-    for block in chain {
-        let Some(pinned) = tier.pin(block) else { return };
-        tier.note_copy(pinned.slot);
-        tier.unpin(pinned.slot).unwrap();
-    }
-}
-
 proptest! {
     #[test]
     fn what_is_left_of_a_chain_is_a_prefix(
@@ -60,9 +51,6 @@ proptest! {
         tier.set_ready(SLOTS);
         for choices in &asked {
             ask(&mut tier, &chain(choices));
-            if choices[0] == 0 {
-                copy(&mut tier, &chain(choices));
-            }
             if choices.last() == Some(&1) {
                 tier.expect(&chain(choices).iter().map(BlockHash::index_key).collect::<Vec<_>>());
             }
@@ -90,25 +78,6 @@ proptest! {
         }).collect();
         prop_assert_eq!(coldest, gone);
     }
-}
-
-#[test]
-fn of_two_similar_blocks_the_one_copied_by_another_node_is_evicted_first() {
-    let mut policy = HitYield::new(8);
-    let [older, newer] = [0, 1].map(SlotIndex);
-    for slot in [older, newer] {
-        policy.insert(slot, &block(slot.0.into()));
-    }
-    // As if it had been used again: the two are in different lists.
-    policy.slots[older.index()].uses = 1;
-    for slot in [older, newer] {
-        policy.touch(slot);
-    }
-    assert_eq!(policy.victim(&|_| true), Some(older));
-    policy.copied(newer);
-    assert_eq!(policy.victim(&|_| true), Some(newer));
-    policy.touch(newer);
-    assert_eq!(policy.victim(&|_| true), Some(older), "the other was used here since");
 }
 
 #[test]
