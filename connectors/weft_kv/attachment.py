@@ -30,10 +30,12 @@ def attach(
     rank: int | None = None,
     data_rank: int | None = None,
     identity: Identity | None = None,
+    device_blocks: int = 0,
 ) -> Client:
     """Return the client of the engine, or of one of its ranks. Does not wait for the node.
 
     ``data_rank``: number of this engine among the data-parallel ranks behind its URL; ``None`` if it is the only one.
+    ``device_blocks``: how many its own cache has room for.
     """
     log_to_stderr("info")
     return Client(
@@ -45,4 +47,6 @@ def attach(
         rank=rank,
         tenant=settings.tenant or None,
         identity=identity,
+        device_blocks=device_blocks,
+        extend_loads=settings.extend_loads,
     )

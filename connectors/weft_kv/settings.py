@@ -36,6 +36,10 @@ class Settings:
     """Longest wait for an answer of the daemon, except to a lookup."""
     load_deadline: float = 2.0
     """Longest a request waits for blocks that have to come from disk or from other nodes."""
+    extend_loads: bool = True
+    """That time counts from the last block, while loading is faster than computing. Off by default if it is set."""
+    write_back: bool = True
+    """Let a node that lacks room drop what vLLM's device has, and save it again before the device evicts it."""
     staging_bytes: int = 64 << 20
     """Size of each of the buffers, one for loads and one for saves, through which bytes are copied."""
 
@@ -70,4 +74,5 @@ class Settings:
         values: dict[str, Any] = {name: value for name, value in environment.items() if value} | dict(extra)
         values.setdefault("endpoint", re.sub(r"[^a-z0-9.-]", "-", host.lower()))
         values.setdefault("url", f"http://{host}:8000")
+        values.setdefault("extend_loads", "load_deadline" not in values)
         return cls(**values)

@@ -30,6 +30,8 @@ class Engine:
     """Tokens of the sliding window."""
     shortest_hit: int = 0
     """SGLang loads no hit of fewer tokens."""
+    device_tokens: int = 0
+    """Size of its KV cache."""
     names_pairs: bool = False
     """Whether SGLang names pages by each token and the next, as it does for EAGLE and MTP."""
 
@@ -59,6 +61,7 @@ class Engine:
             sources={str(spec.pool_name): str(spec.indices_from_pool) for spec in specs},
             window=scheduler.sliding_window_size or 0,
             shortest_hit=getattr(scheduler.tree_cache, "prefetch_threshold", 0),
+            device_tokens=scheduler.max_total_num_tokens,
             names_pairs=scheduler.spec_algorithm.is_eagle(),
         )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
@@ -44,7 +45,7 @@ class Pages:
             return 0
         lookup = (client or self.client).lookup(self.hashes(keys, revision), self._settings.load_deadline)
         try:
-            lookup.wait(self._settings.load_deadline)
+            lookup.wait(math.inf)
             return len(lookup) // self._width
         finally:
             lookup.release()

@@ -201,7 +201,8 @@ class Session:
         """Return a client of this rank. The first rank also attaches the engine. A rank's first client has its identity."""
         data_rank = self._engine.data_rank
         if name == KV and self.is_first:
-            self._clients.append(attach(self.settings, placement.contract, None, data_rank, identity))
+            device_blocks = self._engine.device_tokens // placement.contract.block_tokens
+            self._clients.append(attach(self.settings, placement.contract, None, data_rank, identity, device_blocks))
         self._clients.append(
             attach(self.settings, placement.contract, placement.rank, data_rank, None if self._clients else identity)
         )

@@ -141,6 +141,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         self._given = names.placed(self._given, names.data_rank_of(self._vllm_config), owner=self)
         self._core.before_standstill(self._give_back)
         self._scheduler = start.engine(self._core, self._vllm_config, kv_cache_manager, Settings.read(self._given))
+        self._core.before_exit(self._scheduler.give_back)
 
     @hook()
     def set_xfer_handshake_metadata_pp_aware(self, metadata: object) -> None:
@@ -255,8 +256,10 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
 
     @hook(lambda: False)
     def has_pending_push_work(self) -> bool:
-        """Whether the engine has to continue with empty steps, in which ranks report their saves. A pause needs none."""
-        return self._scheduler is not None and self._scheduler.held.is_busy and not self._scheduler.queue.is_paused
+        """Whether the engine has to continue with empty steps, for recalls and for reports of saves. A pause needs none."""
+        if (half := self._scheduler) is None:
+            return False
+        return (half.held.is_busy or (half.write_backs.recalls.is_due and not self._is_off)) and not half.queue.is_paused
 
     @hook(lambda: False)
     def has_pending_block_frees(self) -> bool:

@@ -5,8 +5,11 @@ vLLM passes it neither to connectors nor to tiers. But it creates both while the
 
 from __future__ import annotations
 
+import contextlib
+import importlib
 import inspect
 import logging
+import sys
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -102,6 +105,23 @@ class Core:
 
         _wrap(self._core, "reset_prefix_cache", reset_prefix_cache)
         _precede(self._core, "_finish_pause", prepare)
+
+    def before_exit(self, prepare: Callable[[], None]) -> None:
+        """Call a function before a server that was asked to stop ends its ranks. Without a timeout, it is killed at once."""
+
+        def if_asked() -> None:
+            if sys.exc_info()[0] is SystemExit:
+                # The signal may have ended the ranks, too.
+                with contextlib.suppress(Exception):
+                    prepare()
+
+        if self.config.shutdown_timeout:
+            _precede(self._core, "shutdown", if_asked)
+
+    def wake(self) -> None:
+        """Have an idle server look for work. Safe from any thread. An engine without a loop only steps for its caller."""
+        with contextlib.suppress(AttributeError, ReferenceError):
+            self._core.input_queue.put_nowait((importlib.import_module("vllm.v1.engine").EngineCoreRequestType.WAKEUP, None))
 
     def before_steps(self, prepare: Callable[[], None]) -> None:
         """Call a function before each further step is scheduled."""

@@ -15,6 +15,7 @@ from vllm.v1.core.block_pool import BlockPool
 from vllm.v1.core.kv_cache_utils import KVCacheBlock
 from vllm.v1.request import Request
 
+from weft_kv.vllm import free_pages
 from weft_kv.vllm.orders import LoadOrder, Orders, Outcome, Report, SaveOrder
 from weft_kv.vllm.request_queue import RequestQueue
 
@@ -43,8 +44,10 @@ class _OpenOrder:
 class HeldPages:
     """The open orders of an engine. Each keeps pages, which bounds their number."""
 
-    def __init__(self, queue: RequestQueue, pool: BlockPool, ranks: int, stop_ranks: Callable[[int], list[Report]]) -> None:
-        """``stop_ranks`` returns when no rank works on an order up to that number, or ever will."""
+    def __init__(
+        self, queue: RequestQueue, pool: BlockPool, ranks: int, stop_ranks: Callable[[int, list[SaveOrder]], list[Report]]
+    ) -> None:
+        """``stop_ranks`` returns when no rank works on an order up to that number, or ever will. It gets last write-backs."""
         self._queue = queue
         self._pool = pool
         self._ranks = ranks
@@ -55,6 +58,8 @@ class HeldPages:
         self._offered: Request | None = None
         self.loads: dict[Request, LoadOrder] = {}
         """Requests that have pages for a load, until they run."""
+        self.borrowed_pages = 0
+        """Free pages that are being written back."""
 
     def offer(self, request: Request | None) -> None:
         """Name the request for whose load the engine may now allocate pages, so that it ends even if it is never ordered."""
@@ -81,9 +86,18 @@ class HeldPages:
         """Order a save, and keep its pages from being reused."""
         numbers = dict.fromkeys(page for transfer in order.transfers + order.compared for page in transfer.pages_from(0))
         pages = [self._pool.blocks[number] for number in numbers]
-        self._pool.touch(pages)
-        order.number = self._add(_OpenOrder(ended, pages, saved_bytes))
-        self._next.saves.append(order)
+        free_before = self._pool.get_num_free_blocks()
+        put_back = free_pages.borrow(self._pool, pages)
+        borrowed = free_before - self._pool.get_num_free_blocks()
+        self.borrowed_pages += borrowed
+
+        def end(outcomes: list[Outcome]) -> None:
+            put_back()
+            self.borrowed_pages -= borrowed
+            ended(outcomes)
+
+        order.number = self._add(_OpenOrder(end, pages, saved_bytes))
+        (self._next.write_backs if order.is_write_back else self._next.saves).append(order)
 
     def release(self, request: Request) -> None:
         """A request needs no load any more: it runs, or has ended."""
@@ -134,7 +148,7 @@ class HeldPages:
 
     def end_all(self) -> None:
         """Give all pages back. Saves get a moment to finish. Requests with a load wait again, as if they had just arrived."""
-        for report in self._stop_ranks(self._last_number) if self._open else ():
+        for report in self._stop_ranks(self._last_number, self._next.write_backs) if self._open else ():
             self.record(report)
         for number in reversed(list(self._open)):
             self._open[number].outcomes.append(Outcome(number))
@@ -152,5 +166,4 @@ class HeldPages:
 
     def _end(self, number: int) -> None:
         order = self._open.pop(number)
-        self._pool.free_blocks(order.pages[::-1])
         order.ended(order.outcomes)

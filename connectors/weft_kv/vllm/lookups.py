@@ -22,10 +22,7 @@ ask in a busy loop, on a core that the node may need.
 """
 
 PINNED_SECONDS_MAX: Final = 10.0
-"""Seconds after its deadline when a lookup for a request that still waits for room is released. It begins again later."""
-
-LOOKUP_GRACE: Final = 0.5
-"""Seconds after its deadline when a lookup without an answer is given up."""
+"""Seconds after which an answered lookup for a request that still waits for room is released. It begins again later."""
 
 
 @dataclass(slots=True)
@@ -36,7 +33,8 @@ class PromptLookup:
     first_block: int
     key: bytes
     """The same for lookups of which only one is needed at a time."""
-    deadline: float
+    since: float
+    """When it was last known to have no answer."""
     was_awaited: bool = False
 
     @property
@@ -84,8 +82,6 @@ class Lookups:
         if self._may_wait and (is_idle or not pending.was_awaited):
             pending.was_awaited = True
             self._may_wait = pending.lookup.wait(LOOKUP_WAIT)
-        if not pending.lookup.done and time.monotonic() > pending.deadline + LOOKUP_GRACE:
-            pending.lookup.release()
         if pending.lookup.done:
             return pending
         self._awaited.add(pending.key)
@@ -118,15 +114,18 @@ class Lookups:
         """Unpin blocks that were looked up long ago. While the client is detached, unpin all: the node may need their memory."""
         self._awaited.clear()
         self._may_wait = True
-        while self._pending:
-            request, oldest = next(iter(self._pending.items()))
-            if self._client.attached and time.monotonic() < oldest.deadline + PINNED_SECONDS_MAX:
-                return
-            self.release(request)
+        if not self._pending:
+            return
+        now, is_attached = time.monotonic(), self._client.attached
+        for request, pending in list(self._pending.items()):
+            if not pending.lookup.done:
+                pending.since = now
+            if not is_attached or now > pending.since + PINNED_SECONDS_MAX:
+                self.release(request)
 
     def _begin(self, prefix: Prefix, blocks: range) -> PromptLookup:
         lookup = self._client.of(prefix.owner).lookup_usable(prefix.first(blocks.stop), self._deadline, skip=blocks.start)
-        pending = PromptLookup(lookup, blocks.start, self._key(prefix, blocks), time.monotonic() + self._deadline)
+        pending = PromptLookup(lookup, blocks.start, self._key(prefix, blocks), time.monotonic())
         self._pending[prefix.request] = pending
         self._keys[pending.key] += 1
         return pending

@@ -45,7 +45,7 @@ class LoadOrder:
 
 @dataclass(slots=True)
 class SaveOrder:
-    """Save pages of the engine that this step completes."""
+    """Save pages of the engine that are complete after this step."""
 
     transfers: list[Transfer]
     owner: bytes
@@ -54,6 +54,8 @@ class SaveOrder:
     """Blocks of the prefix before these, for ``Client.extend`` at the other hosts' nodes; the scheduler calls it at its own."""
     compared: list[Transfer] = field(default_factory=list)
     """Blocks that the node has, and that were computed to verify them."""
+    is_write_back: bool = False
+    """Its pages were complete before this step, and the node knows of them (``backed_blocks``)."""
     number: int = 0
 
 
@@ -63,6 +65,7 @@ class Orders(KVConnectorMetadata):  # type: ignore[misc]  # vLLM has no types he
 
     loads: list[LoadOrder] = field(default_factory=list)
     saves: list[SaveOrder] = field(default_factory=list)
+    write_backs: list[SaveOrder] = field(default_factory=list)
     cancelled: list[int] = field(default_factory=list)
     """Numbers of earlier orders."""
     idle: bool = False

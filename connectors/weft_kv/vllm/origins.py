@@ -41,7 +41,14 @@ class Origins:
     """The origins of an engine's requests. It attaches the engine, and keeps the node informed of its identity."""
 
     def __init__(
-        self, core: Core, settings: Settings, contract: Contract, data_rank: int | None, *, offloads: bool = False
+        self,
+        core: Core,
+        settings: Settings,
+        contract: Contract,
+        data_rank: int | None,
+        *,
+        offloads: bool = False,
+        device_blocks: int = 0,
     ) -> None:
         """``offloads``: vLLM also has a cache in host memory, which it empties only together with external caches."""
         self._core = core
@@ -58,7 +65,9 @@ class Origins:
         core.observe_calls(self._called)
         core.observe_resets(self._reset)
         core.observe_pauses(self._pausing)
-        self.client: Client = attach(settings, contract, data_rank=data_rank, identity=self._weights.revision.identity)
+        self.client: Client = attach(
+            settings, contract, data_rank=data_rank, identity=self._weights.revision.identity, device_blocks=device_blocks
+        )
         self.verifier = self._new_verifier()
         """That of the present revision."""
 
@@ -112,6 +121,10 @@ class Origins:
         lora = request.lora_request
         has_adapter = lora is None or self._adapters.checksums.get(lora.lora_int_id, origin.adapter) == origin.adapter
         return has_adapter and self._weights.is_known and origin.revision == self._weights.revision.digest
+
+    def is_current(self, origin: Origin) -> bool:
+        """Whether cached KV of this origin may be saved. A call that puts the weights in doubt may have discarded it, too."""
+        return self._weights.is_known and origin.revision == self._weights.revision.digest and self.verifier.trusts(origin.scope)
 
     def admit(self, request: Request, origin: Origin, *, has_own_hit: bool) -> bool:
         """A request gets blocks in the engine's cache. Returns whether they are certain to be of its origin."""

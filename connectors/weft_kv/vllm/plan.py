@@ -71,6 +71,11 @@ class Plan:
         return len(self.groups) == 1 and self.groups[0].reach is None
 
     @property
+    def has_further_hosts(self) -> bool:
+        """Whether some ranks are on another host than the scheduler."""
+        return len({part[0].host for part in self.parts}) > 1
+
+    @property
     def tails(self) -> list[Tail]:
         """The tails of a block."""
         return [section.tail for section in self.sections if section.tail is not None]

@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from vllm.v1.core.kv_cache_manager import KVCacheManager
 
 from weft_kv._native import Lookup
+from weft_kv.vllm.backed_blocks import BackedBlocks
 from weft_kv.vllm.held_pages import HeldPages
 from weft_kv.vllm.orders import Comparison, Outcome, SaveOrder, Transfer
-from weft_kv.vllm.origins import Origins
+from weft_kv.vllm.origins import Origin, Origins
 from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.prefix import Prefix
 from weft_kv.vllm.transfers import Checkpoints, PagedPrefix
@@ -29,6 +30,8 @@ class Progress:
     """The first block that the device has, and that the node has lost. No other engine gets past it."""
     fills_gap: bool = False
     """Whether it is saved again even if no new block follows: that evicts nothing, or a router relies on it."""
+    has_run: bool = False
+    """Whether a step has computed the request since it got its pages."""
 
     def read_lookup(self) -> None:
         """Learn of a gap, if the node has answered."""
@@ -48,21 +51,22 @@ class Progress:
 class Saves:
     """The saves of one engine."""
 
-    def __init__(self, origins: Origins, plan: Plan, cache: KVCacheManager, held: HeldPages) -> None:
+    def __init__(self, origins: Origins, plan: Plan, cache: KVCacheManager, held: HeldPages, backed: BackedBlocks) -> None:
         self._origins = origins
         self._plan = plan
         self._cache = cache
         self._held = held
+        self._backed = backed
         interval = cache.kv_cache_config.prefix_cache_retention_interval
         self._interval = 1 if interval is None else -(-interval // plan.block_tokens)
         self._has_tails = bool(plan.tails)
-        self._has_further_hosts = len({part[0].host for part in plan.parts}) > 1
+        self._has_further_hosts = plan.has_further_hosts
         self._section_bytes = [len(slots) * plan.ranks[0].slot_bytes for slots in plan.ranks[0].slots]
         """What a rank copies of a block."""
         self._ordered: set[bytes] = set()
         """Blocks of the open orders: requests that arrive together save their common prefix once."""
 
-    def order(self, prefix: Prefix, progress: Progress, end: int, states: list[tuple[int, int, int]], scope: str | None) -> None:
+    def order(self, prefix: Prefix, progress: Progress, end: int, states: list[tuple[int, int, int]], origin: Origin) -> None:
         """Save what is new of a request's first ``end`` blocks. ``states``: group, page and tokens of those that vLLM offers."""
         first, hashes = progress.first_to_save(end), prefix.hashed(end)
         if end > first > 0:
@@ -80,7 +84,19 @@ class Saves:
         blocks = paged.blocks(range(first, end))
         if blocks or tails or compared:
             before = hashes[:first] if self._has_further_hosts else []
-            self._open(SaveOrder(blocks + tails, prefix.owner, before, compared), blocks[0].hashes if blocks else [], scope)
+            self._open(SaveOrder(blocks + tails, prefix.owner, before, compared), blocks[0].hashes if blocks else [], origin)
+
+    def back_hit(self, prefix: Prefix, progress: Progress, local_tokens: int, origin: Origin) -> None:
+        """Back what a request has loaded, and what it has found on the device after that was written back."""
+        if not self._backed.is_wanted:
+            return
+        end = progress.withheld.start
+        hashes, known = prefix.hashed(end), self._backed.by_slot
+        on_device = min(end, local_tokens // self._plan.block_tokens)
+        blocks = range(next((at for at in range(on_device) if hashes[at] not in known), on_device), end)
+        paged = PagedPrefix(self._plan, hashes, self._cache.get_blocks(prefix.request.request_id).blocks)
+        tails = self._tails(prefix, paged, blocks, [], progress) if self._has_tails else []
+        self._backed.add(paged.blocks(blocks) + tails, prefix.owner, origin)
 
     def _tails(
         self, prefix: Prefix, paged: PagedPrefix, blocks: range, states: list[tuple[int, int, int]], progress: Progress
@@ -106,7 +122,7 @@ class Saves:
                     kept[block, number] = page.block_id
         return kept
 
-    def _open(self, order: SaveOrder, hashes: list[bytes], scope: str | None) -> None:
+    def _open(self, order: SaveOrder, hashes: list[bytes], origin: Origin) -> None:
         # That of the weights which have computed the blocks.
         verifier = self._origins.verifier
 
@@ -114,7 +130,9 @@ class Saves:
             self._ordered.difference_update(hashes)
             if comparisons := [outcome.comparison for outcome in outcomes if outcome.comparison]:
                 worst = max(comparisons, key=Comparison.severity)
-                verifier.record(worst.blocks, worst.deviation, worst.tolerance, scope)
+                verifier.record(worst.blocks, worst.deviation, worst.tolerance, origin.scope)
+            if self._backed.is_wanted and all(outcome.is_done for outcome in outcomes):
+                self._backed.add(order.transfers, order.owner, origin)
 
         self._ordered.update(hashes)
         self._held.save(order, sum(len(one.hashes) * self._section_bytes[one.section] for one in order.transfers), ended)

@@ -30,6 +30,7 @@ from weft_kv.vllm.saves import Progress, Saves
 from weft_kv.vllm.speed import Speed
 from weft_kv.vllm.tier_events import TierEvents
 from weft_kv.vllm.versions import may_load
+from weft_kv.vllm.write_backs import WriteBacks
 
 
 @dataclass(slots=True)
@@ -70,6 +71,7 @@ class SchedulerHalf:
         cache: KVCacheManager,
         queue: RequestQueue,
         held: HeldPages,
+        write_backs: WriteBacks,
         events: TierEvents | None,
         *,
         is_one_of_several: bool,
@@ -81,7 +83,8 @@ class SchedulerHalf:
         self.held = held
         self.lookups = Lookups(self.client, settings.load_deadline, shares_prefixes=plan.is_divisible and cache.enable_caching)
         self.loads = Loads(plan, cache, held)
-        self._saves = Saves(origins, plan, cache, held)
+        self._saves = Saves(origins, plan, cache, held, write_backs.backed)
+        self.write_backs = write_backs
         self._admission = Admission(config, queue, held.loads)
         self._plan = plan
         self._lookahead = config.num_prefill_lookahead_tokens
@@ -114,6 +117,8 @@ class SchedulerHalf:
         self.origins.refresh(self._admission.adapters)
         tracked = self._track(request)
         tokens = 0 if tracked is None else self._match(tracked, local_tokens)
+        if tokens is not None and not self.write_backs.has_room(request, local_tokens, tokens):
+            tokens = None
         if tokens is None:
             self._admission.defer()
         self._lacks_pages = tokens is not None
@@ -157,6 +162,7 @@ class SchedulerHalf:
         if self._lacks_pages or (not step.total_num_scheduled_tokens and self.held.loads):
             self.held.need_pages()
         self._lacks_pages = False
+        self.write_backs.order(step.num_scheduled_tokens, step.total_num_scheduled_tokens)
         if step.total_num_scheduled_tokens:
             self._order_saves(step)
         orders = self.held.take_orders()
@@ -174,6 +180,7 @@ class SchedulerHalf:
         """A request ends."""
         self.held.release(request)
         self.lookups.release(request)
+        self.write_backs.forget(request)
         self._bypassing.discard(request.request_id)
         self._due_tokens.pop(request.request_id, None)
         tracked = self._requests.pop(request.request_id, None)
@@ -185,6 +192,8 @@ class SchedulerHalf:
         loading = [self._requests.get(request.request_id) for request in self.held.loads]
         self.held.end_all()
         self.lookups.release_all()
+        self.write_backs.order_all()
+        self.held.end_all()
         for tracked in filter(None, loading):
             tracked.has_failed_load = False
 
@@ -192,11 +201,13 @@ class SchedulerHalf:
         """Forget all requests. From now on, only ``give_back`` and ``close`` are called."""
         self.queue.unreserve()
         self._requests.clear()
+        self.write_backs.backed.turn_off()
         if self._events is not None:
             self._events.turn_off()
 
     def close(self) -> None:
         """Leave the cluster."""
+        self.write_backs.recalls.close()
         self.lookups.release_all()
         if self._events is not None:
             self._events.turn_off()
@@ -250,7 +261,10 @@ class SchedulerHalf:
         complete_blocks = tokens.stop // size
         if (prefix := self._prefix(tracked)) is not None:
             complete_blocks = prefix.complete(tokens.stop)
-            self._saves.order(prefix, progress, complete_blocks, states, tracked.origin.scope)
+            if not progress.has_run:
+                progress.has_run = True
+                self._saves.back_hit(prefix, progress, tracked.local_tokens, tracked.origin)
+            self._saves.order(prefix, progress, complete_blocks, states, tracked.origin)
             if self._events is not None and progress.saved_blocks > tracked.described_blocks:
                 self._events.describe(prefix, range(tracked.described_blocks, progress.saved_blocks))
             tracked.described_blocks = progress.saved_blocks

@@ -21,6 +21,7 @@ from vllm.v1.kv_cache_interface import KVCacheConfig
 from weft_kv._native import BlockHasher, Contract
 from weft_kv.attachment import attach, endpoint_of
 from weft_kv.settings import Settings
+from weft_kv.vllm.backed_blocks import BackedBlocks
 from weft_kv.vllm.comparison import Comparator
 from weft_kv.vllm.contract import derive
 from weft_kv.vllm.core import Core
@@ -28,14 +29,16 @@ from weft_kv.vllm.groups import groups_of
 from weft_kv.vllm.held_pages import HeldPages
 from weft_kv.vllm.layers import RankCache, host_of, views_of
 from weft_kv.vllm.names import data_rank_of, rank_of
-from weft_kv.vllm.orders import Report
+from weft_kv.vllm.orders import Report, SaveOrder
 from weft_kv.vllm.origins import Origins
 from weft_kv.vllm.pages import Pages
 from weft_kv.vllm.plan import Plan
+from weft_kv.vllm.recalls import Recalls
 from weft_kv.vllm.request_queue import RequestQueue
 from weft_kv.vllm.scheduler import SchedulerHalf
 from weft_kv.vllm.tier_events import TierEvents
 from weft_kv.vllm.worker import WorkerHalf
+from weft_kv.vllm.write_backs import WriteBacks
 
 logger = logging.getLogger("vllm.weft")
 
@@ -61,18 +64,33 @@ def engine(core: Core, config: VllmConfig, cache: KVCacheManager, settings: Sett
     data_rank = data_rank_of(config)
     plan, contracts = derive(config, groups_of(cache), core.on_ranks(describe_cache), settings)
     contract = Contract(**contracts[host_of(config, settings)])
+    pool = cache.block_pool
+    device_blocks = (len(pool.blocks) - 1) // max(1, sum(plan.sections[0].pages.values())) if cache.enable_caching else 0
     try:
         core.on_ranks(attach_rank, plan, contracts, settings.endpoint)
-        origins = Origins(core, settings, contract, data_rank)
+        origins = Origins(core, settings, contract, data_rank, device_blocks=device_blocks)
     except Exception:
         core.on_ranks(detach_rank)
         raise
     logger.info("weft: endpoint %s (%s) at %s, %r", endpoint_of(settings, data_rank), settings.url, settings.socket, contract)
     queue = RequestQueue(core)
-    held = HeldPages(queue, cache.block_pool, len(plan.ranks), lambda last: core.on_ranks(stop_rank, last, settings.deadline))
+    held = HeldPages(queue, pool, len(plan.ranks), lambda last, saves: core.on_ranks(stop_rank, last, saves, settings.deadline))
+    # The nodes of further hosts could not recall their parts: the scheduler is not attached to them.
+    backed = BackedBlocks(origins, plan, pool, held, is_enabled=settings.write_back and not plan.has_further_hosts)
+    recalls, step_tokens = Recalls(origins.client, core.wake), config.scheduler_config.max_num_batched_tokens
+    write_backs = WriteBacks(backed, recalls, plan, pool, queue, held, step_tokens=step_tokens, deadline=settings.deadline)
     events = TierEvents.of(core, cache, plan, origins, settings)
     return SchedulerHalf(
-        config, settings, origins, plan, cache, queue, held, events, is_one_of_several=is_one_of_several(core, config)
+        config,
+        settings,
+        origins,
+        plan,
+        cache,
+        queue,
+        held,
+        write_backs,
+        events,
+        is_one_of_several=is_one_of_several(core, config),
     )
 
 
@@ -101,11 +119,12 @@ def attach_rank(worker: Any, plan: Plan, contracts: Mapping[str, Mapping[str, An
     rank.half = WorkerHalf(attach(settings, contract, rank_of(config), data_rank_of(config)), pages, comparator, settings, names)
 
 
-def stop_rank(worker: Any, last_number: int, grace: float) -> Report:
-    """End this rank's orders up to a number. Saves get ``grace`` seconds to finish."""
+def stop_rank(worker: Any, last_number: int, write_backs: list[SaveOrder], grace: float) -> Report:
+    """End this rank's orders up to a number. Saves, and these further ones, get ``grace`` seconds to finish."""
     half = _RANKS[_key(worker.vllm_config)].half
     if half is None:
         return Report()
+    half.save(write_backs)
     half.orders.stop(last_number, grace)
     return Report(half.orders.take())
 

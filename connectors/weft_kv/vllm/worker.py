@@ -7,7 +7,6 @@ engine's steps. The scheduler keeps the pages of an order until all ranks have e
 from __future__ import annotations
 
 import logging
-import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import CancelledError
@@ -71,6 +70,7 @@ class WorkerHalf:
         """
         if orders.cancelled:
             self.orders.cancel(orders.cancelled)
+        self.save(orders.write_backs)
         self._before_step = self._pages.streams.ready() if orders.loads else None
 
     def load(self, orders: Iterable[LoadOrder]) -> None:
@@ -87,7 +87,9 @@ class WorkerHalf:
         ready = self._pages.streams.ready() if orders else None
         for order in orders:
             permit = self.orders.open(order.number, is_load=False)
-            if permit and not self._saver.put(partial(self._save, order, permit, ready), SAVE_AFTER):
+            if permit and not self._saver.put(
+                partial(self._save, order, permit, ready), 0 if order.is_write_back else SAVE_AFTER
+            ):
                 self._drop(order)
 
     def close(self) -> None:
@@ -99,9 +101,9 @@ class WorkerHalf:
 
     def _load(self, order: LoadOrder, permit: Permit, lookups: list[Lookup], ready: torch.cuda.Event | None) -> Iterator[bool]:
         """Load batch by batch. Other loads take turns with it, so that none waits for a large one or a slow fetch."""
-        done, until = [0] * len(lookups), time.monotonic() + self._lookup_deadline
+        done = [0] * len(lookups)
         with self._attempt("load"):
-            while not permit.revoked and not all(lookup.wait(LOOKUP_WAIT) for lookup in lookups) and time.monotonic() < until:
+            while not permit.revoked and not all(lookup.wait(LOOKUP_WAIT) for lookup in lookups):
                 yield True
             for number, (transfer, lookup) in enumerate(zip(order.transfers, lookups, strict=True)):
                 batches = self._copies(transfer).load(lookup, transfer, ready)
@@ -149,7 +151,8 @@ class WorkerHalf:
             return False
         if self._names is not None and transfer.section == 0:
             self.client.extend(self._named(order.before) + hashes, len(order.before))
-        for done in self._copies(transfer).store(self.client.of(order.owner), hashes, transfer, ready, permit):
+        client = self.client.writing_back() if order.is_write_back else self.client
+        for done in self._copies(transfer).store(client.of(order.owner), hashes, transfer, ready, permit):
             self.counts["stored"] += done.stored
             self.counts["present"] += done.present
             self.counts["refused"] += done.refused

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable
 from functools import cached_property
@@ -59,7 +60,7 @@ class Rows:
         """Count the leading chunks that the node has, after it fetched what other nodes have."""
         lookup = client.lookup(hashes, self._deadline)
         try:
-            lookup.wait(self._deadline)
+            lookup.wait(math.inf)
             return len(lookup)
         finally:
             lookup.release()
@@ -69,7 +70,7 @@ class Rows:
         for begin in range(0, len(hashes), LOOKUPS_MAX):
             lookups = [client.lookup([chunk], self._deadline) for chunk in hashes[begin : begin + LOOKUPS_MAX]]
             for lookup in lookups:
-                lookup.wait(self._deadline)
+                lookup.wait(math.inf)
                 yield len(lookup) > 0
                 lookup.release()
 

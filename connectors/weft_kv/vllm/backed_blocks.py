@@ -1,0 +1,126 @@
+"""The blocks in the engine's prefix cache that it *backs*: the node may drop its copies, and gets them written back."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from vllm.v1.core.block_pool import BlockPool
+from vllm.v1.core.kv_cache_utils import KVCacheBlock
+
+from weft_kv.tails import slot_hash
+from weft_kv.vllm.held_pages import HeldPages
+from weft_kv.vllm.orders import Outcome, SaveOrder, Transfer
+from weft_kv.vllm.origins import Origin, Origins
+from weft_kv.vllm.plan import Plan
+
+
+@dataclass(slots=True, eq=False)
+class BackedBlock:
+    """One section of a block."""
+
+    section: int
+    block: bytes
+    slots: list[bytes]
+    """Its hashes at the node."""
+    pages: list[KVCacheBlock]
+    """Those of one group after another."""
+    names: list[object]
+    """vLLM's hash of each. It makes a new object whenever it caches a page, also for the same tokens under other weights."""
+    owner: bytes
+    origin: Origin
+
+    @property
+    def is_cached(self) -> bool:
+        """Whether its pages still have it."""
+        return all(page.block_hash is name for page, name in zip(self.pages, self.names, strict=True))
+
+
+class BackedBlocks:
+    """The backed blocks of one engine. A page has at most one."""
+
+    def __init__(self, origins: Origins, plan: Plan, pool: BlockPool, held: HeldPages, *, is_enabled: bool) -> None:
+        self._origins = origins
+        self._plan = plan
+        self._pool = pool
+        self._held = held
+        self._is_enabled = is_enabled
+        self.by_slot: dict[bytes, BackedBlock] = {}
+        self.by_page: dict[int, BackedBlock] = {}
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether further blocks should be backed. A node with ample memory has no use for that."""
+        return self._is_enabled and self._origins.client.wants_backing
+
+    def add(self, transfers: Iterable[Transfer], owner: bytes, origin: Origin) -> None:
+        """Back those of these blocks that vLLM has cached, and so no longer writes."""
+        added: list[BackedBlock] = []
+        stale: list[BackedBlock] = []
+        for transfer in transfers:
+            section = self._plan.sections[transfer.section]
+            for at, block in enumerate(transfer.hashes):
+                runs = (transfer.tables[group][at * each : (at + 1) * each] for group, each in section.pages.items())
+                pages = [self._pool.blocks[number] for run in runs for number in run]
+                names = [page.block_hash for page in pages]
+                slots = [slot_hash(block, slot) for slot in section.tail.slots] if section.tail else [block]
+                if pages and None not in names:
+                    stale += filter(None, [self.by_slot.get(slots[0]), *(self.by_page.get(page.block_id) for page in pages)])
+                    added.append(BackedBlock(transfer.section, block, slots, pages, names, owner, origin))
+        self._forget(stale)
+        for one in added:
+            self.by_slot.update(dict.fromkeys(one.slots, one))
+            self.by_page.update((page.block_id, one) for page in one.pages)
+        self._withdraw(stale)
+        self._origins.client.of(owner).back([slot for one in added for slot in one.slots])
+
+    def write_back(self, blocks: Iterable[BackedBlock]) -> None:
+        """Save these blocks, unless the node has them or does not want them. The first ones will stay there longest."""
+        blocks = list(dict.fromkeys(blocks))
+        self._forget(blocks)
+        by_owner: defaultdict[bytes, list[BackedBlock]] = defaultdict(list)
+        lost: list[BackedBlock] = []
+        is_attached = self._origins.client.attached
+        for one in blocks:
+            (by_owner[one.owner] if is_attached and one.is_cached and self._origins.is_current(one.origin) else lost).append(one)
+        self._withdraw(lost)
+        for owner, own in by_owner.items():
+            self._order(owner, own)
+
+    def drop(self, blocks: Iterable[BackedBlock]) -> None:
+        """No longer back these blocks."""
+        blocks = list(dict.fromkeys(blocks))
+        self._forget(blocks)
+        self._withdraw(blocks)
+
+    def turn_off(self) -> None:
+        """Back no blocks any more."""
+        self._is_enabled = False
+        self.drop(self.by_slot.values())
+
+    def _order(self, owner: bytes, blocks: list[BackedBlock]) -> None:
+        transfers = [Transfer(at, [], {group: [] for group in one.pages}) for at, one in enumerate(self._plan.sections)]
+        for one in blocks:
+            transfers[one.section].hashes.append(one.block)
+            pages = iter(one.pages)
+            for group, each in self._plan.sections[one.section].pages.items():
+                transfers[one.section].tables[group] += (next(pages).block_id for _ in range(each))
+
+        def ended(_: list[Outcome]) -> None:
+            self._withdraw(blocks)
+
+        order = SaveOrder([transfer for transfer in transfers if transfer.hashes], owner, is_write_back=True)
+        self._held.save(order, sum(len(one.slots) for one in blocks) * self._plan.ranks[0].slot_bytes, ended)
+
+    def _forget(self, blocks: Iterable[BackedBlock]) -> None:
+        for one in blocks:
+            for slot in one.slots:
+                self.by_slot.pop(slot, None)
+            for page in one.pages:
+                self.by_page.pop(page.block_id, None)
+
+    def _withdraw(self, blocks: Iterable[BackedBlock]) -> None:
+        """Tell the node of those that are not backed anew."""
+        if slots := [slot for one in blocks for slot in one.slots if slot not in self.by_slot]:
+            self._origins.client.withdraw(slots)

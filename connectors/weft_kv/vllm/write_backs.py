@@ -1,0 +1,128 @@
+"""Decides when backed blocks are written back: shortly before vLLM reuses their pages, or when the node recalls them.
+
+No step waits for that. A request that needs more pages than are written back already waits for its turn a little longer.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterator, Mapping
+from itertools import islice
+from typing import Final
+
+from vllm.v1.core.block_pool import BlockPool
+from vllm.v1.core.kv_cache_utils import KVCacheBlock, get_block_hash
+from vllm.v1.request import Request
+
+from weft_kv.vllm import free_pages
+from weft_kv.vllm.backed_blocks import BackedBlocks
+from weft_kv.vllm.held_pages import HeldPages
+from weft_kv.vllm.plan import Plan
+from weft_kv.vllm.recalls import Recalls
+from weft_kv.vllm.request_queue import RequestQueue
+
+ORDER_STEPS: Final = 2
+"""Steps that are scheduled after an order, before its end is known: one is queued while another runs."""
+AHEAD_SHARE: Final = 16
+"""At most one in so many pages is written back for requests that have not arrived yet. Device and memory both have these."""
+LOOKS: Final = 4
+"""While requests only decode, the free pages are looked at so many times until those are used up."""
+
+
+class WriteBacks:
+    """The write-backs of one engine, whose steps have up to ``step_tokens``. A request waits at most for ``deadline``."""
+
+    def __init__(
+        self,
+        backed: BackedBlocks,
+        recalls: Recalls,
+        plan: Plan,
+        pool: BlockPool,
+        queue: RequestQueue,
+        held: HeldPages,
+        *,
+        step_tokens: int,
+        deadline: float,
+    ) -> None:
+        self.backed = backed
+        self.recalls = recalls
+        self._groups = plan.groups
+        self._pool = pool
+        self._queue = queue
+        self._held = held
+        self._step_tokens = step_tokens
+        self._deadline = deadline
+        self._ahead_pages = min(self._pages((ORDER_STEPS + 1) * step_tokens), len(pool.blocks) // AHEAD_SHARE)
+        self._look_tokens = self._ahead_pages * step_tokens // self._pages(step_tokens) // LOOKS
+        self._tokens_to_look = 0
+        self._waiting_since: dict[Request, float] = {}
+        self._awaited_pages = 0
+        """What the requests need that this step has put off."""
+        self._awaited_hits: set[bytes] = set()
+        """vLLM's hashes of their hits, whose pages they will not evict."""
+
+    def has_room(self, request: Request, local_tokens: int, loaded_tokens: int) -> bool:
+        """Whether a request can get pages, for its load and its first steps, without evicting a backed block."""
+        since = self._waiting_since.pop(request, None) or time.monotonic()
+        self._tokens_to_look = 0
+        if not (self.backed.by_page or self._held.borrowed_pages) or time.monotonic() > since + self._deadline:
+            return True
+        rest = request.num_tokens - local_tokens - loaded_tokens
+        own = self._pages(loaded_tokens + min(rest, (ORDER_STEPS + 1) * self._step_tokens))
+        needed = own + self._awaited_pages + self._running_pages({}, ORDER_STEPS + 1)
+        hits = set(request.block_hashes[: local_tokens // self._pool.hash_block_size])
+        pages = [page.block_id for page in islice(self._evicted_next(hits), needed)]
+        if self.backed.by_page.keys().isdisjoint(pages) and (len(pages) == needed or not self._held.borrowed_pages):
+            return True
+        self._waiting_since[request] = since
+        self._awaited_pages += own
+        self._awaited_hits |= hits
+        return False
+
+    def forget(self, request: Request) -> None:
+        """A request ends, and frees its pages."""
+        self._waiting_since.pop(request, None)
+        self._tokens_to_look = 0
+
+    def order(self, scheduled: Mapping[str, int], tokens: int) -> None:
+        """Order what is due with a step of so many tokens. It must not have added blocks yet: they are still to be computed."""
+        for slots in self.recalls.take():
+            self.backed.write_back(filter(None, map(self.backed.by_slot.get, slots)))
+        self._tokens_to_look -= tokens
+        if self._tokens_to_look > 0:
+            return
+        if self.backed.by_page:
+            self._order_coldest(scheduled)
+        self._tokens_to_look = self._look_tokens
+        self._awaited_pages = 0
+        self._awaited_hits = set()
+
+    def order_all(self) -> None:
+        """Order everything, the hottest first: the engine is about to empty its cache, or to take no steps."""
+        if by_page := self.backed.by_page:
+            free = [page.block_id for page in free_pages.coldest_first(self._pool) if page.block_id in by_page]
+            in_use = [number for number in by_page if self._pool.blocks[number].ref_cnt]
+            self.backed.write_back([by_page[number] for number in in_use + free[::-1]])
+
+    def _order_coldest(self, scheduled: Mapping[str, int]) -> None:
+        wanted = self._running_pages(scheduled, 2 * ORDER_STEPS + 1) + self._awaited_pages + self._ahead_pages
+        pages = islice(self._evicted_next(self._awaited_hits), max(0, wanted - self._held.borrowed_pages))
+        blocks = [self.backed.by_page.get(page.block_id) for page in pages]
+        # If these were kept from running requests, they would take pages from the middle of a prompt instead of its end.
+        too_late = self._running_pages(scheduled, ORDER_STEPS)
+        self.backed.drop(filter(None, blocks[:too_late]))
+        self.backed.write_back(one for one in blocks[too_late:][::-1] if one and one.slots[0] in self.backed.by_slot)
+
+    def _evicted_next(self, hits: Collection[bytes]) -> Iterator[KVCacheBlock]:
+        pages = free_pages.coldest_first(self._pool)
+        return (page for page in pages if page.block_hash is None or get_block_hash(page.block_hash) not in hits)
+
+    def _running_pages(self, scheduled: Mapping[str, int], steps: int) -> int:
+        """Estimate the pages that the admitted requests take in so many steps after this one."""
+        admitted = (*self._queue.running, *self._held.loads)
+        left = (request.num_tokens - request.num_computed_tokens - scheduled.get(request.request_id, 0) for request in admitted)
+        return self._pages(min(sum(max(tokens, steps) for tokens in left), steps * self._step_tokens))
+
+    def _pages(self, tokens: int) -> int:
+        kept = (tokens if group.reach is None else min(tokens, group.reach + self._step_tokens) for group in self._groups)
+        return sum(-(-count // group.page_tokens) for count, group in zip(kept, self._groups, strict=True))
