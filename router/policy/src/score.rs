@@ -20,6 +20,7 @@
 //!         - f / (f + 1) · the prefix's part of the above shared    f later requests need not compute it there
 //! ```
 //! Of what is not in device memory, the engine computes, loads from its node or fetches from a peer whatever costs least.
+//! But a node loads nothing that is computed sooner, however busy the engine is.
 
 use serde::Serialize;
 
@@ -278,8 +279,19 @@ pub(crate) fn score(
     if local_tokens.max(peer_tokens) <= device_tokens {
         return with(nothing);
     }
-    let loads = loads.into_iter().map(with);
-    loads.fold(with(nothing), |best, next| if next.cost_seconds < best.cost_seconds { next } else { best })
+    let mut best = with(nothing);
+    let mut without = best;
+    for next in loads.into_iter().map(with) {
+        let load_seconds = match next.source {
+            Source::Peer => f64::from(next.peer_tokens) / engine.peer_tokens_per_second,
+            _ => f64::from(next.local_tokens) / engine.local_tokens_per_second,
+        };
+        if load_seconds <= without.compute_seconds - next.compute_seconds && next.cost_seconds < best.cost_seconds {
+            best = next;
+        }
+        without = next;
+    }
+    best
 }
 
 fn predict(
