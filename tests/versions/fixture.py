@@ -11,12 +11,14 @@ from node import Node, await_that
 class Fixture(unittest.TestCase):
     """Has a node and a model for each test."""
 
+    memory = "64MiB"
+
     def setUp(self):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         self.folder = Path(folder.name)
         self.model = make_model(self.folder / "model")
-        self.node = Node(self.folder / "node")
+        self.node = Node(self.folder / "node", self.memory)
         self.addCleanup(self.node.stop)
 
     def engine(self, name: str, window: int = 0, vllm: dict | None = None, **settings) -> Engine:

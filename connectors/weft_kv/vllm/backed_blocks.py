@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import takewhile
 
 from vllm.v1.core.block_pool import BlockPool
 from vllm.v1.core.kv_cache_utils import KVCacheBlock
@@ -38,7 +39,7 @@ class BackedBlock:
 
 
 class BackedBlocks:
-    """The backed blocks of one engine. A page has at most one."""
+    """The backed blocks of one engine."""
 
     def __init__(self, origins: Origins, plan: Plan, pool: BlockPool, held: HeldPages, *, is_enabled: bool) -> None:
         self._origins = origins
@@ -47,7 +48,12 @@ class BackedBlocks:
         self._held = held
         self._is_enabled = is_enabled
         self.by_slot: dict[bytes, BackedBlock] = {}
-        self.by_page: dict[int, BackedBlock] = {}
+        self.by_page: dict[int, list[BackedBlock]] = {}
+        """The oldest first. Blocks share pages where prompts part within them, and where their windows overlap."""
+
+    def on(self, pages: Iterable[KVCacheBlock]) -> list[BackedBlock]:
+        """Return the blocks of these pages."""
+        return [one for page in pages for one in self.by_page.get(page.block_id, ())]
 
     @property
     def is_wanted(self) -> bool:
@@ -56,7 +62,7 @@ class BackedBlocks:
 
     def add(self, transfers: Iterable[Transfer], owner: bytes, origin: Origin) -> None:
         """Back those of these blocks that vLLM has cached, and so no longer writes."""
-        added: list[BackedBlock] = []
+        added: dict[bytes, BackedBlock] = {}
         stale: list[BackedBlock] = []
         for transfer in transfers:
             section = self._plan.sections[transfer.section]
@@ -66,14 +72,17 @@ class BackedBlocks:
                 names = [page.block_hash for page in pages]
                 slots = [slot_hash(block, slot) for slot in section.tail.slots] if section.tail else [block]
                 if pages and None not in names:
-                    stale += filter(None, [self.by_slot.get(slots[0]), *(self.by_page.get(page.block_id) for page in pages)])
-                    added.append(BackedBlock(transfer.section, block, slots, pages, names, owner, origin))
+                    stale += filter(None, [self.by_slot.get(slots[0])])
+                    for page in pages:
+                        stale += takewhile(lambda other: not other.is_cached, self.by_page.get(page.block_id, ()))
+                    added[slots[0]] = BackedBlock(transfer.section, block, slots, pages, names, owner, origin)
         self._forget(stale)
-        for one in added:
+        for one in added.values():
             self.by_slot.update(dict.fromkeys(one.slots, one))
-            self.by_page.update((page.block_id, one) for page in one.pages)
+            for page in one.pages:
+                self.by_page.setdefault(page.block_id, []).append(one)
         self._withdraw(stale)
-        self._origins.client.of(owner).back([slot for one in added for slot in one.slots])
+        self._origins.client.of(owner).back([slot for one in added.values() for slot in one.slots])
 
     def write_back(self, blocks: Iterable[BackedBlock]) -> None:
         """Save these blocks, unless the node has them or does not want them. The first ones will stay there longest."""
@@ -99,6 +108,11 @@ class BackedBlocks:
         self._is_enabled = False
         self.drop(self.by_slot.values())
 
+    @property
+    def page_bytes(self) -> float:
+        """About what a rank copies of a page."""
+        return self._plan.ranks[0].slot_bytes / max(1, sum(self._plan.sections[0].pages.values()))
+
     def _order(self, owner: bytes, blocks: list[BackedBlock]) -> None:
         transfers = [Transfer(at, [], {group: [] for group in one.pages}) for at, one in enumerate(self._plan.sections)]
         for one in blocks:
@@ -115,10 +129,14 @@ class BackedBlocks:
 
     def _forget(self, blocks: Iterable[BackedBlock]) -> None:
         for one in blocks:
+            if self.by_slot.get(one.slots[0]) is not one:
+                continue
             for slot in one.slots:
-                self.by_slot.pop(slot, None)
+                del self.by_slot[slot]
             for page in one.pages:
-                self.by_page.pop(page.block_id, None)
+                self.by_page[page.block_id].remove(one)
+                if not self.by_page[page.block_id]:
+                    del self.by_page[page.block_id]
 
     def _withdraw(self, blocks: Iterable[BackedBlock]) -> None:
         """Tell the node of those that are not backed anew."""

@@ -16,7 +16,7 @@ from vllm.v1.request import Request
 
 from weft_kv.vllm import free_pages
 from weft_kv.vllm.backed_blocks import BackedBlocks
-from weft_kv.vllm.held_pages import HeldPages
+from weft_kv.vllm.held_pages import SAVE_BYTES_PER_SECOND, HeldPages
 from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.recalls import Recalls
 from weft_kv.vllm.request_queue import RequestQueue
@@ -30,7 +30,10 @@ LOOKS: Final = 4
 
 
 class WriteBacks:
-    """The write-backs of one engine, whose steps have up to ``step_tokens``. A request waits at most for ``deadline``."""
+    """The write-backs of one engine, whose steps have up to ``step_tokens``.
+
+    A request waits for them at most ``deadline`` longer than copying should take.
+    """
 
     def __init__(
         self,
@@ -65,11 +68,13 @@ class WriteBacks:
         """Whether a request can get pages, for its load and its first steps, without evicting a backed block."""
         since = self._waiting_since.pop(request, None) or time.monotonic()
         self._tokens_to_look = 0
-        if not (self.backed.by_page or self._held.borrowed_pages) or time.monotonic() > since + self._deadline:
+        if not (self.backed.by_page or self._held.borrowed_pages):
             return True
         rest = request.num_tokens - local_tokens - loaded_tokens
         own = self._pages(loaded_tokens + min(rest, (ORDER_STEPS + 1) * self._step_tokens))
         needed = own + self._awaited_pages + self._running_pages({}, ORDER_STEPS + 1)
+        if time.monotonic() > since + self._deadline + needed * self.backed.page_bytes / SAVE_BYTES_PER_SECOND:
+            return True
         hits = set(request.block_hashes[: local_tokens // self._pool.hash_block_size])
         pages = [page.block_id for page in islice(self._evicted_next(hits), needed)]
         if self.backed.by_page.keys().isdisjoint(pages) and (len(pages) == needed or not self._held.borrowed_pages):
@@ -99,19 +104,19 @@ class WriteBacks:
 
     def order_all(self) -> None:
         """Order everything, the hottest first: the engine is about to empty its cache, or to take no steps."""
-        if by_page := self.backed.by_page:
-            free = [page.block_id for page in free_pages.coldest_first(self._pool) if page.block_id in by_page]
-            in_use = [number for number in by_page if self._pool.blocks[number].ref_cnt]
-            self.backed.write_back([by_page[number] for number in in_use + free[::-1]])
+        if self.backed.by_page:
+            free = self.backed.on(free_pages.coldest_first(self._pool))
+            self.backed.write_back(reversed(dict.fromkeys([*free, *reversed(self.backed.by_slot.values())])))
 
     def _order_coldest(self, scheduled: Mapping[str, int]) -> None:
-        wanted = self._running_pages(scheduled, 2 * ORDER_STEPS + 1) + self._awaited_pages + self._ahead_pages
-        pages = islice(self._evicted_next(self._awaited_hits), max(0, wanted - self._held.borrowed_pages))
-        blocks = [self.backed.by_page.get(page.block_id) for page in pages]
+        # Until a load has ended, its blocks take room at the node, too. After that, further write-backs evict nothing.
+        loading = sum(len(table) for order in self._held.loads.values() for one in order.transfers for table in one.tables.values())
+        wanted = self._running_pages(scheduled, 2 * ORDER_STEPS + 1) + max(self._awaited_pages, self._ahead_pages - loading)
         # If these were kept from running requests, they would take pages from the middle of a prompt instead of its end.
         too_late = self._running_pages(scheduled, ORDER_STEPS)
-        self.backed.drop(filter(None, blocks[:too_late]))
-        self.backed.write_back(one for one in blocks[too_late:][::-1] if one and one.slots[0] in self.backed.by_slot)
+        pages = list(islice(self._evicted_next(self._awaited_hits), max(too_late, wanted - self._held.borrowed_pages)))
+        self.backed.drop(self.backed.on(pages[:too_late]))
+        self.backed.write_back(reversed(self.backed.on(pages[too_late:])))
 
     def _evicted_next(self, hits: Collection[bytes]) -> Iterator[KVCacheBlock]:
         pages = free_pages.coldest_first(self._pool)
