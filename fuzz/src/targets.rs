@@ -6,6 +6,7 @@ mod command;
 mod compressed;
 mod config;
 mod disk;
+mod drives;
 mod engine_socket;
 mod ext_proc;
 mod frame;
@@ -35,6 +36,7 @@ pub fn run(target: &str, input: &[u8]) -> bool {
         "compressed" => typed(input, compressed::check),
         "config" => typed(input, config::check),
         "disk" => typed(input, disk::check),
+        "drives" => typed(input, drives::check),
         "engine_socket" => typed(input, engine_socket::check),
         "ext_proc" => typed(input, ext_proc::check),
         "frame" => typed(input, frame::check),

@@ -139,6 +139,8 @@ pub(crate) struct Evicted {
     pub(crate) missed: u64,
     /// Besides them, copies of what a device or another node had.
     pub(crate) spares: u64,
+    /// Of those, blocks that the device did not write back.
+    pub(crate) lost: u64,
 }
 
 impl Evicted {
@@ -150,6 +152,7 @@ impl Evicted {
             unused: self.unused + held.unused,
             missed: self.missed + held.missed,
             spares: self.spares + held.dropped_spares,
+            lost: self.lost + held.lost_on_device,
         }
     }
 }

@@ -48,6 +48,8 @@ when_asked! {
         device_capacity: IntGauge("weft_node_device_capacity_bytes"),
         /// Blocks that have left host memory while a device has them, and that its engine will write back.
         device_only: IntGauge("weft_node_device_only_blocks"),
+        /// Such blocks that were not written back: their engine was killed, or needed the pages at once.
+        lost: IntCounter("weft_node_missed_write_backs_total"),
         /// Blocks that have made room in host memory because a device or another node had them.
         dropped: IntCounter("weft_node_dropped_copies_total"),
         /// Other blocks evicted from host memory to make room.
@@ -109,6 +111,7 @@ impl Holdings {
         let evicted = self.tiers.arenas.evicted();
         self.device_capacity.set(saturating(device_capacity));
         self.device_only.set(saturating(total.on_device as u64));
+        advance(&self.lost, evicted.lost);
         advance(&self.dropped, evicted.spares);
         advance(&self.evicted, evicted.blocks);
         advance(&self.evicted_unused, evicted.unused);

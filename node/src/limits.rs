@@ -131,19 +131,6 @@ pub(crate) fn shortfalls(tiers: &Tiers) -> Shortfalls {
     Shortfalls { all }
 }
 
-#[cfg(test)]
-mod tests {
-    use weft_types::codec::encode;
-
-    use super::*;
-
-    #[test]
-    fn messages_keep_their_bytes() {
-        let one = Shortfall { seen: "s".to_owned(), remedy: "r".to_owned() };
-        assert_eq!(encode(&Shortfalls { all: vec![one] }), [1, 1, b's', 1, b'r']);
-    }
-}
-
 fn of_drive(drive: &Drive, slowdown: f64) -> Option<Shortfall> {
     let slower =
         format!("the drive is slow: it takes {slowdown:.0} times as long as the others, and gets fewer blocks");
@@ -203,4 +190,17 @@ fn of_memory(arenas: &[Arc<Arena>]) -> Option<Shortfall> {
 /// Up to whole GiB, or to MiB if it is small.
 fn rounded(bytes: u64) -> ByteSize {
     ByteSize::from_bytes(bytes.next_multiple_of(if bytes > 4 << 30 { 1 << 30 } else { 1 << 20 }))
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_types::codec::encode;
+
+    use super::*;
+
+    #[test]
+    fn messages_keep_their_bytes() {
+        let one = Shortfall { seen: "s".to_owned(), remedy: "r".to_owned() };
+        assert_eq!(encode(&Shortfalls { all: vec![one] }), [1, 1, b's', 1, b'r']);
+    }
 }

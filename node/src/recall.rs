@@ -23,7 +23,7 @@ pub(crate) const ANSWERS_WITHIN: Duration = Duration::from_millis(50);
 
 // Procedures 60 to 79 are the node's.
 methods! {
-    /// Says that the caller is about to fetch blocks. For nodes. Releases up to 48ee7d3d refuse it.
+    /// Says which blocks the caller has, and is about to fetch. For nodes. Releases up to 48ee7d3d refuse it.
     pub Prepare = 77, "prepare": PrepareRequest => Prepared {
         const REQUEST_BYTES_MAX: usize = (2 * PrepareRequest::BLOCKS_MAX + 4) * size_of::<IndexKey>();
     };
@@ -36,7 +36,7 @@ pub struct PrepareRequest {
     pub contract: ContractId,
     /// The blocks of the prompt before them, which the caller has.
     pub front: Vec<IndexKey>,
-    /// In the order of the prompt.
+    /// In the order of the prompt. Empty after the fetch.
     pub blocks: Vec<IndexKey>,
     /// Time since the caller began to ask, or since fewer blocks were pending.
     pub waited: Duration,
@@ -65,7 +65,7 @@ pub(crate) async fn prepare(arenas: &Arenas, request: PrepareRequest) -> Result<
         return Err(Refusal::new(RefusalCode::BadRequest, message));
     }
     let arena = arenas.all().into_iter().find(|arena| arena.contract().id() == contract);
-    let (Some(arena), Some(first)) = (arena, blocks.first()) else { return Ok(Prepared::default()) };
+    let (Some(arena), Some(first)) = (arena, blocks.first().or(front.last())) else { return Ok(Prepared::default()) };
     arena.tier().cede_front(&front, first);
     if waited >= RETURNS_WITHIN {
         arena.tier().give_up_recall(&blocks);

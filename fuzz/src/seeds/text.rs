@@ -54,6 +54,11 @@ pub(crate) fn seeds() -> Vec<Seed> {
     vec![
         text("body", "chat", CHAT),
         text("body", "completion", COMPLETION),
+        text(
+            "drives",
+            "one",
+            r#"{"mounts":{"/a":{"point":"/","has_state":true,"bytes":9}},"balance_days":0.5,"saved_at":1}"#,
+        ),
         prompt("chat", 1, CHAT),
         prompt("completion", 0, COMPLETION),
         prompt("messages", 2, MESSAGES),

@@ -56,6 +56,8 @@ const WORKS: u8 = 0;
 const FAILS: u8 = 1;
 const FULL: u8 = 2;
 const NO_FILES: u8 = 3;
+/// Each call takes a quarter of a second.
+const SLOW: u8 = 4;
 
 impl FlakyDevice {
     fn set_mode(&self, mode: u8) {
@@ -83,6 +85,10 @@ impl FlakyDevice {
             FAILS => Err(io::Error::other("input/output error")),
             FULL => Err(io::ErrorKind::StorageFull.into()),
             NO_FILES => Err(Errno::MFILE.into()),
+            SLOW => {
+                std::thread::sleep(Duration::from_millis(250));
+                Ok(())
+            }
             _ => Ok(()),
         }
     }

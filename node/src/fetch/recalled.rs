@@ -1,4 +1,4 @@
-//! Fetches blocks that only a device has: of an engine here, or of one at a peer.
+//! Fetches blocks that only a device has: of an engine here, or of one at a peer. Tells peers which copies are now spare.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,9 @@ use weft_types::{BlockHash, IndexKey};
 use super::{Asked, FLIGHT_BLOCKS_MAX, Fetcher, Remote};
 use crate::directory::PeerHolder;
 use crate::recall::{ANSWERS_WITHIN, PrepareRequest, recall};
+
+/// Holders that are told of a fetch. What more hosts have is in use by many.
+const TOLD_MAX: usize = 8;
 
 impl Fetcher {
     /// Starts a flight for the blocks that only devices of this host have, unless this load has asked for them before.
@@ -72,6 +75,36 @@ impl Fetcher {
             request.front.clear();
             request.waited = progress.elapsed();
         }
+    }
+
+    /// Tells the holders which of the `wanted` positions have arrived: each knows only of the blocks that it has sent itself.
+    /// It hears of no more than it had before the fetch, so two nodes never cede a block to each other.
+    pub(super) fn take_over(
+        &self,
+        remote: &Remote,
+        arena: &Arena,
+        holders: &[PeerHolder],
+        span: &[BlockHash],
+        wanted: &[usize],
+    ) {
+        if !(2..=TOLD_MAX).contains(&holders.len()) || weft_values::is_of_values(arena.contract()) {
+            return;
+        }
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else { return };
+        let arrived: Vec<_> = wanted.iter().take_while(|at| arena.tier().contains(&span[**at])).collect();
+        let notice = |holder: &PeerHolder| {
+            let front = arrived.iter().filter(|at| ***at < holder.blocks).map(|at| span[**at].index_key()).collect();
+            let request =
+                PrepareRequest { contract: arena.contract().id(), front, blocks: Vec::new(), waited: Duration::ZERO };
+            (!request.front.is_empty()).then(|| (holder.node.clone(), request))
+        };
+        let notices: Vec<_> = holders.iter().filter_map(notice).collect();
+        let directory = Arc::clone(&remote.directory);
+        let within = self.timeouts.lookup;
+        self.tasks.spawn(async move {
+            let _permit = permit;
+            join_all(notices.iter().map(|(node, request)| directory.prepare(node, request, within))).await;
+        });
     }
 }
 

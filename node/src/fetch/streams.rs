@@ -144,10 +144,11 @@ impl Fetcher {
         let blocks = wanted.iter().map(|at| span[*at].index_key()).collect();
         self.prepare(remote, landing.arena, &peers, (front, blocks), landing.deadline).await;
         let streams = sources.len();
-        let shares = Mutex::new(Shares::new(wanted, streams, self.share_bytes, landing.block_bytes()));
+        let shares = Mutex::new(Shares::new(wanted.clone(), streams, self.share_bytes, landing.block_bytes()));
         let plan = Plan { remote, landing, span, holders, held, shares, crowded: false.into(), landed: 0.into() };
         let began = Instant::now();
         join_all((0..streams).map(|_| self.bring_shares(&plan))).await;
+        self.take_over(remote, landing.arena, &plan.holders, span, &wanted);
         let bytes = plan.landed.into_inner() as u64 * landing.block_bytes();
         // Less is mostly a round trip, and uses one stream.
         if bytes >= self.share_bytes[0] {

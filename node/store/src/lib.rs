@@ -16,9 +16,8 @@
 //! # Invariants
 //! - a slot is in one state, and a block has at most one slot;
 //! - a block is not evicted while it is pinned, reserved or being written, or while a lease or a promise to a client keeps it;
-//! - only `Complete` blocks are found. Those that an engine backs are reported, too.
-//!   If several ranks write a block, it is complete when all
-//!   have written their parts;
+//! - only `Complete` blocks are found. Those that an engine backs are reported, too. If several ranks write a block, it
+//!   is complete when all have written their parts;
 //! - the [`ChangeLog`] has every block that was stored or removed, in order, or says that it overflowed.
 //!
 //! # Absent on purpose

@@ -196,6 +196,8 @@ pub struct Held {
     pub evicting: usize,
     /// Blocks without a slot that an engine backs.
     pub on_device: usize,
+    /// Of such blocks since the start, those that left their device unwritten, although no other node had fetched them.
+    pub lost_on_device: u64,
     /// Copies that made room since the start, because a device or another node had the block.
     pub dropped_spares: u64,
     /// Other blocks that were evicted since the start.

@@ -15,7 +15,7 @@ use crate::metadata;
 use crate::world::{self, DEADLINE, Host, attach_config, bytes_of, contract, metric, prefix, store};
 
 /// A node with 2 MiB of host memory, 512 slots, and 16 MiB of disk.
-fn with_disk(folder: PathBuf) -> impl FnOnce(&mut Config) {
+pub(crate) fn with_disk(folder: PathBuf) -> impl FnOnce(&mut Config) {
     move |config| {
         config.host_memory = ByteSize::from_mib(2);
         config.disk = Some(DiskConfig::new(folder, ByteSize::from_mib(16)));
@@ -30,7 +30,7 @@ pub(crate) async fn node(host: &Host, telemetry: &Telemetry) -> Node {
 
 /// Stores blocks and loads them, so that they are admitted to disk. Returns once they are written there, and may be
 /// evicted from host memory.
-async fn settle(engine: &NodeClient, telemetry: &Telemetry, blocks: &[BlockHash]) {
+pub(crate) async fn settle(engine: &NodeClient, telemetry: &Telemetry, blocks: &[BlockHash]) {
     let before = metric(telemetry, "weft_node_demotions_total", "stored");
     assert_eq!(store(engine, blocks).await.stored, blocks.len());
     assert_eq!(engine.load(blocks, DEADLINE).await.len(), blocks.len());
@@ -41,7 +41,7 @@ async fn settle(engine: &NodeClient, telemetry: &Telemetry, blocks: &[BlockHash]
 }
 
 /// Loads blocks, all of which have to come from `source` with the bytes they were stored with.
-async fn load(engine: &NodeClient, blocks: &[BlockHash], source: LoadSource) {
+pub(crate) async fn load(engine: &NodeClient, blocks: &[BlockHash], source: LoadSource) {
     let loaded = engine.load(blocks, DEADLINE).await;
     assert_eq!(loaded.len(), blocks.len());
     for (block, expected) in loaded.iter().zip(blocks) {

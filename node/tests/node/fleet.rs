@@ -16,19 +16,19 @@ use weft_types::{ByteSize, HolderKey, Incarnation, MemberId, NodeId};
 use crate::metadata::{Group, device, host};
 use crate::world::{self, DEADLINE, Host, attach_config, bytes_of, metric, prefix, store};
 
-/// A cluster: its certificates, its metadata, and two hosts.
+/// A cluster: its certificates, its metadata, and three hosts.
 pub(crate) struct Fleet {
     ca: Ca,
     keys: TempDir,
     pub(crate) group: Group,
-    hosts: [Host; 2],
+    hosts: [Host; 3],
 }
 
 impl Fleet {
     pub(crate) fn new() -> Self {
         let ca = Ca::create("test").unwrap();
         let group = Group::start(&ca);
-        Self { ca, keys: tempfile::tempdir().unwrap(), group, hosts: [Host::new(), Host::new()] }
+        Self { ca, keys: tempfile::tempdir().unwrap(), group, hosts: [Host::new(), Host::new(), Host::new()] }
     }
 
     pub(crate) fn config(&self, number: usize) -> Config {

@@ -3,7 +3,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a world that cannot be built fails the test")]
 
+mod backed;
+mod copies;
 mod disk;
+mod drives;
 mod endpoints;
 mod engines;
 mod events;

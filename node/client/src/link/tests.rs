@@ -232,3 +232,25 @@ async fn slots_that_are_given_back_may_take_several_messages() {
         received += released.slots.len();
     }
 }
+
+#[tokio::test]
+async fn an_extended_load_outlasts_its_deadline_only_while_the_daemon_shows_life() {
+    const DEADLINE: Duration = Duration::from_secs(1);
+    let load = async |extends_loads, shows_life| {
+        let (link, mut daemon) = Daemon::with_engine();
+        link.state.profile.lock().extends_loads = extends_loads;
+        let request = ToNode::Load(Load { blocks: vec![BLOCK], deadline_us: 1, owner: Owner::NOBODY });
+        let serving = async {
+            let (_, call) = daemon.receive().await;
+            for _ in 0..40 {
+                tokio::time::sleep(DEADLINE / 20).await;
+                if shows_life {
+                    daemon.answer(&ToEngine::Loading(weft_attach::Loading {}), 0).await;
+                }
+            }
+            daemon.answer(&ToEngine::Loaded(Loaded { blocks: Vec::new() }), call).await;
+        };
+        tokio::join!(link.load(&request, DEADLINE), serving).0.is_some()
+    };
+    assert_eq!(tokio::join!(load(true, true), load(true, false), load(false, true)), (true, false, false));
+}

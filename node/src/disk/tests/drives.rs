@@ -110,3 +110,19 @@ fn a_block_that_went_to_another_drive_is_still_listed() {
     );
     assert_eq!(merged(vec![first, None]), None);
 }
+
+#[tokio::test]
+async fn a_slow_drive_is_named_and_passed_over() {
+    let world = World::on(&folder(), &[0, 1]).await;
+    let blocks = prefix(60);
+    spread(&world, &blocks[..40]).await;
+    world.devices[1].set_mode(SLOW);
+    assert_eq!(world.load(&blocks[..40], LONG).await, 40);
+    until(|| world.disk.slowdowns()[1] > 1.0).await;
+    let tiers = Tiers { arenas: Arc::clone(&world.arenas), disk: Some(Arc::clone(&world.disk)), objects: None };
+    let named = format!("{}: the drive is slow", world.disk.drives[1].path().display());
+    assert!(format!("{:?}", shortfalls(&tiers)).contains(&named));
+    spread(&world, &blocks[40..]).await;
+    assert_eq!(on_drive(&world, 0, &blocks[40..]).len(), 20);
+    world.end().await;
+}

@@ -86,7 +86,7 @@ impl HostTier {
     pub fn remove_device(&mut self, device: DeviceId) {
         let own = self.devices.blocks.iter().filter(|backed| backed.devices & device.0 != 0);
         for block in own.map(|backed| backed.block).collect::<Vec<_>>() {
-            self.end_backing(&block, device.0);
+            self.leave_device(&block, device);
         }
         self.devices.each.remove(&device);
     }
@@ -162,8 +162,14 @@ impl HostTier {
                 self.policy.restore(slot, backed.standing);
                 self.owned.touch(self.slots[slot.index()].account, slot, self.held.evicted);
             }
-            self.end_backing(block, device.0);
+            self.leave_device(block, device);
         }
+    }
+
+    fn leave_device(&mut self, block: &BlockHash, device: DeviceId) {
+        let is_ceded = self.devices.get(block).is_some_and(|backed| backed.notes.is_ceded);
+        let is_unlisted = self.end_backing(block, device.0);
+        self.held.lost_on_device += u64::from(is_unlisted && !is_ceded);
     }
 
     /// Returns whether the block is no longer listed because of that.

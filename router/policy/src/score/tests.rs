@@ -74,14 +74,14 @@ fn a_prefix_is_loaded_from_where_it_comes_fastest() {
 }
 
 #[test]
-fn a_fetch_slower_than_prefill_is_made_only_if_it_hides_or_spares_others() {
+fn a_fetch_slower_than_prefill_is_not_predicted_since_no_node_would_make_it() {
     let source = |queue_seconds, running| {
         let engine = EngineEstimate { queue_seconds, running, peer_tokens_per_second: 700.0, ..idle() };
         terms(&REQUEST, &engine, Overlap { peer_tokens: 2_000, ..Overlap::default() }).source
     };
     assert_eq!(source(0.0, 0), Source::Nothing);
-    assert_eq!(source(3.0, 0), Source::Peer, "the queue hides it");
-    assert_eq!(source(0.0, 20), Source::Peer, "twenty requests would wait for this prefill");
+    assert_eq!(source(3.0, 0), Source::Nothing, "although the queue would hide it");
+    assert_eq!(source(0.0, 20), Source::Nothing, "although twenty requests wait for this prefill");
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn mirrors_make_room_before_older_blocks_and_stay_listed_until_their_engine_goes
     assert_eq!(in_memory(&tier), [0, 1, 2, 3, 8, 9, 10, 11]);
     assert_eq!((tier.listed().count(), tier.held().evicted, tier.held().dropped_spares), (12, 0, 4));
     tier.remove_device(device);
-    assert_eq!(tier.listed().count(), 8);
+    assert_eq!((tier.listed().count(), tier.held().lost_on_device), (8, 4));
 }
 
 #[test]

@@ -122,3 +122,40 @@ fn new_tenants_own_their_earlier_blocks_and_a_lower_quota_evicts_some() {
     assert_eq!(tier.trim(account, 4), 4);
     assert_eq!(here(&tier, 1), [0, 5], "what was used last stays");
 }
+
+/// Takes all offers, as a drive would.
+fn offered(tier: &mut HostTier) -> Vec<BlockHash> {
+    let offers = tier.open_offers(usize::MAX);
+    for (_, slot) in &offers {
+        tier.settle_offer(*slot);
+    }
+    offers.into_iter().map(|(candidate, _)| candidate.block).collect()
+}
+
+#[test]
+fn what_a_quota_or_a_share_evicts_was_offered_to_the_tier_below() {
+    for quota in [Some(3), None] {
+        let mut tier = tier(&[(100, quota), (100, None)]);
+        tier.make_offers();
+        store(&mut tier, 2, 0..4);
+        let mut below = Vec::new();
+        for number in 0..16 {
+            store(&mut tier, 1, number..number + 1);
+            below.extend(offered(&mut tier));
+        }
+        assert!(tier.held().evicted >= 8);
+        assert!((0..16).map(|number| hash(1, number)).all(|block| tier.contains(&block) || below.contains(&block)));
+    }
+}
+
+#[test]
+fn a_lowered_quota_waits_for_the_tier_below() {
+    let mut tier = tier(&[(100, None)]);
+    tier.make_offers();
+    store(&mut tier, 1, 0..6);
+    let account = tier.uses().next().unwrap().account;
+    tier.trim(account, 2);
+    assert_eq!((here(&tier, 1).len(), offered(&mut tier)), (6, vec![hash(1, 0), hash(1, 1)]));
+    tier.trim(account, 2);
+    assert_eq!(here(&tier, 1), [2, 3, 4, 5]);
+}
