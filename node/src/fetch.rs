@@ -184,22 +184,22 @@ impl Fetcher {
         run: &mut Vec<(PinnedBlock, Source)>,
         limits: Limits,
     ) {
-        let clues = Clues { trail: leads::trail(&[], before), front: recalled::keys(before), ..Clues::default() };
-        self.extend_by(arena, owner, rest, run, limits, clues).await;
+        self.extend_hinted(arena, owner, (before, rest), run, limits, Vec::new()).await;
     }
 
-    /// Like [`Fetcher::extend`], with peers that are expected to have the whole prefix (`hinted`): the first flight
+    /// Like [`Fetcher::extend_after`], with peers that are expected to have the whole prefix (`hinted`): the first flight
     /// begins with them, and the directory is asked only for the blocks that they do not deliver at once.
     pub(crate) async fn extend_hinted(
         self: &Arc<Self>,
         arena: &Arc<Arena>,
         owner: Owner,
-        prefix: &[BlockHash],
+        (before, rest): (&[BlockHash], &[BlockHash]),
         run: &mut Vec<(PinnedBlock, Source)>,
         limits: Limits,
         hinted: Vec<(NodeId, SocketAddr)>,
     ) {
-        self.extend_by(arena, owner, prefix, run, limits, Clues { hinted, ..Clues::default() }).await;
+        let clues = Clues { hinted, trail: leads::trail(&[], before), front: recalled::keys(before) };
+        self.extend_by(arena, owner, rest, run, limits, clues).await;
     }
 
     async fn extend_by(
@@ -218,6 +218,8 @@ impl Fetcher {
         let mut own = OwnFlights::lasting_until(begun + limits.stall);
         front.extend(recalled::keys(&prefix[..run.len()]));
         front.drain(..front.len().saturating_sub(PrepareRequest::BLOCKS_MAX));
+        // The blocks that arrive must not evict those that follow them.
+        arena.tier().touch(prefix);
         let mut asked = vec![Asked::default(); prefix.len()];
         while run.len() < prefix.len() && Instant::now() < limits.deadline {
             let next = run.len();

@@ -208,7 +208,7 @@ async fn the_directory_is_asked_only_for_blocks_that_hinted_peers_lack() {
     for (count, asked) in [(4, 0), (10, 1)] {
         let limits = Limits::by(Instant::now() + LONG);
         let hinted = vec![stale.hint()];
-        fetcher.extend_hinted(&here.lease, Owner::NOBODY, &blocks[..count], &mut run, limits, hinted).await;
+        fetcher.extend_hinted(&here.lease, Owner::NOBODY, (&[], &blocks[..count]), &mut run, limits, hinted).await;
         assert_eq!((run.len(), directory.asked.load(Ordering::Relaxed)), (count, asked));
     }
     check(run, &blocks);
@@ -225,7 +225,7 @@ async fn the_speed_of_hinted_peers_is_not_recorded() {
     let (fetcher, _) = here.fetcher(vec![there.holds(8)]);
     let mut run = Vec::new();
     let limits = Limits::by(Instant::now() + LONG);
-    fetcher.extend_hinted(&here.lease, Owner::NOBODY, &blocks, &mut run, limits, vec![hinted.hint()]).await;
+    fetcher.extend_hinted(&here.lease, Owner::NOBODY, (&[], &blocks), &mut run, limits, vec![hinted.hint()]).await;
     check(run, &blocks);
     fetcher.tasks.close();
     fetcher.tasks.wait().await;

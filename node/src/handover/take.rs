@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_attach::Source;
 use weft_store::Arena;
 use weft_transport::{Peer, Refusal, RefusalCode};
 use weft_types::{BlockHash, NodeId, Owner, Role};
@@ -69,12 +68,14 @@ impl Taker {
             None => {
                 // The blocks are those of one prompt, so they have one owner.
                 let owner = offer.owners.first().copied().unwrap_or_default();
-                (fetch_prefix(&self.fetcher, arena, owner, &offer.blocks, deadline, Vec::new()).await, false)
+                let fetched = fetch_prefix(&self.fetcher, arena, owner, &offer.blocks, deadline, Vec::new()).await;
+                arena.tier().note_push(&offer.blocks);
+                (fetched, false)
             }
         };
         let missing: Vec<u32> = {
             let tier = arena.tier();
-            (0..).zip(&offer.blocks).filter(|(_, block)| !tier.contains(block)).map(|(at, _)| at).collect()
+            (0..).zip(&offer.blocks).filter(|(_, block)| !tier.lists(block)).map(|(at, _)| at).collect()
         };
         let why = (full && !missing.is_empty()).then_some(NotTaken::NoRoom);
         match why {
@@ -96,11 +97,13 @@ pub(super) async fn fetch_prefix(
     deadline: Instant,
     hinted: Vec<(NodeId, SocketAddr)>,
 ) -> usize {
-    let here = arena.pin_leading(prefix);
-    let before = here.len();
-    let mut run: Vec<_> = here.into_iter().map(|block| (block, Source::Host)).collect();
-    fetcher.extend_hinted(arena, owner, prefix, &mut run, Limits::by(deadline), hinted).await;
-    run.len() - before
+    let _here = arena.pin_leading(prefix);
+    // What a device has is not recalled: the request probably goes to its engine.
+    let listed = prefix.iter().take_while(|block| arena.tier().lists(block)).count();
+    let mut run = Vec::new();
+    fetcher.extend_hinted(arena, owner, prefix.split_at(listed), &mut run, Limits::by(deadline), hinted).await;
+    arena.tier().touch(&prefix[..listed]);
+    run.len()
 }
 
 /// The peer to fetch from: the node that made the offer, by the name in its certificate.

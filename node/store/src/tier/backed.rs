@@ -158,11 +158,15 @@ impl HostTier {
     pub fn withdraw(&mut self, device: DeviceId, blocks: &[BlockHash]) {
         self.devices.silent &= !device.0;
         for block in blocks.iter().rev() {
-            if let Some((backed, slot)) = self.devices.get(block).zip(self.find_complete(block)) {
-                self.policy.restore(slot, backed.standing);
-                self.owned.touch(self.slots[slot.index()].account, slot, self.held.evicted);
-            }
+            self.make_recent(block);
             self.leave_device(block, device);
+        }
+    }
+
+    fn make_recent(&mut self, block: &BlockHash) {
+        if let Some((backed, slot)) = self.devices.get(block).zip(self.find_complete(block)) {
+            self.policy.restore(slot, backed.standing);
+            self.owned.touch(self.slots[slot.index()].account, slot, self.held.evicted);
         }
     }
 
@@ -199,6 +203,8 @@ impl HostTier {
         backed.is_returning |= is_here || !backed.notes.is_ceded;
         let is_wanted = backed.is_returning && !is_here;
         self.review_spare_of(block);
+        // The others of this write-back must not take its slot.
+        self.make_recent(block);
         is_wanted
     }
 

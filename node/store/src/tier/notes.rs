@@ -14,6 +14,8 @@ pub(super) struct Notes {
     pub(super) is_shared: bool,
     /// It has gone to another node since it was last used here.
     pub(super) is_ceded: bool,
+    /// An operator wants it here, whichever other nodes have it.
+    pub(super) is_pushed: bool,
 }
 
 impl HostTier {
@@ -50,6 +52,17 @@ impl HostTier {
             if let Some(notes) = self.notes_mut(&block.index_key()) {
                 notes.is_shared = true;
             }
+        }
+    }
+
+    /// Notes that an operator has pushed these blocks here: they are not ceded.
+    pub fn note_push(&mut self, blocks: &[BlockHash]) {
+        for block in blocks {
+            if let Some(notes) = self.notes_mut(&block.index_key()) {
+                notes.is_pushed = true;
+                notes.is_ceded = false;
+            }
+            self.review_spare_of(block);
         }
     }
 

@@ -38,7 +38,7 @@ impl HostTier {
     /// Another node has this block from now on.
     pub fn cede(&mut self, block: &IndexKey) {
         if let Some(notes) = self.notes_mut(block) {
-            notes.is_ceded = true;
+            notes.is_ceded = !notes.is_pushed;
             notes.is_shared = true;
         }
         if let Some(slot) = self.find_key(block) {

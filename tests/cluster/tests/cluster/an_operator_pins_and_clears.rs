@@ -45,8 +45,8 @@ fn serve(url: &str, text: &str) -> Value {
 
 #[test]
 fn a_pinned_prompt_is_not_evicted() {
-    // Blocks have 16 KiB, so 128 fit into memory.
-    let cluster = Cluster::start(&["--host-memory", "2MiB"]).unwrap();
+    // Blocks have 16 KiB, so 128 fit into memory, and 64 into a device.
+    let cluster = Cluster::start(&["--host-memory", "2MiB", "--device-tokens", "4096"]).unwrap();
     cluster.operator(&["tenant", "add", "demo", "--unsalted"]).unwrap();
     let engine = cluster.engine(1);
     let pinned = prompt(&cluster, 0);
@@ -71,7 +71,7 @@ fn a_pinned_prompt_is_not_evicted() {
 
     serve(&engine, &first.0);
     await_that("the other prompt is found", || whole(&first.1)).unwrap();
-    // Store three times as much as fits.
+    // Store twice as much as fits.
     for number in 2..2 + u32::try_from(3 * 128 / blocks).unwrap() {
         _ = serve(&engine, &prompt(&cluster, number).0);
     }

@@ -103,6 +103,27 @@ fn a_prompt_that_has_moved_makes_room_first_but_not_the_prefix_that_others_use()
     assert_eq!(in_memory(&tier), [1, 2, 3, 8, 9, 10, 11, 12]);
 }
 
+#[test]
+fn a_pushed_block_stays_when_it_is_pushed_to_a_further_node() {
+    let (mut tier, ..) = tier();
+    store(&mut tier, 0..8);
+    tier.note_push(&chain([6]));
+    for key in keys(6..8) {
+        tier.cede(&key);
+    }
+    store(&mut tier, 8..10);
+    assert_eq!(in_memory(&tier), [1, 2, 3, 4, 5, 6, 8, 9]);
+}
+
+#[test]
+fn a_write_back_does_not_evict_those_of_its_blocks_that_are_here() {
+    let (mut tier, device, _) = after_pressure();
+    tier.back(device, Owner::NOBODY, &chain([0]));
+    assert_eq!(chain([0, 4]).iter().map(|block| tier.begin_write_back(block)).collect::<Vec<_>>(), [false, true]);
+    store(&mut tier, [4]);
+    assert_eq!(in_memory(&tier)[..4], [0, 2, 3, 4]);
+}
+
 proptest! {
     #[test]
     fn the_log_of_changes_follows_what_is_listed(steps in prop::collection::vec((0..9, 0_u8..16, 0_usize..2), 1..200)) {
