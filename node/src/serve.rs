@@ -14,13 +14,17 @@ use crate::disk::Disk;
 use crate::metrics::Metrics;
 use crate::recall::recall;
 
-/// Memory for blocks that are read from disk for peers, in MiB: 256, enough for a hundred streams. It is separate from
-/// the arenas, so that peers do not evict blocks of engines.
-const BUFFER_MIB: u32 = 256;
+/// Memory for blocks that are read from disk for peers, in MiB: 128 for those whose turn it is, enough for fifty streams, and
+/// as much for those after them. It is separate from the arenas, so that peers do not evict blocks of engines.
+const BUFFER_MIB: u32 = 128;
 
-/// The same in bytes.
+/// Both in bytes.
 pub(crate) fn memory() -> u64 {
-    u64::from(BUFFER_MIB) << 20
+    u64::from(2 * BUFFER_MIB) << 20
+}
+
+fn buffer_mib(block_bytes: u64) -> u32 {
+    u32::try_from(block_bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX).min(BUFFER_MIB)
 }
 
 /// The host and disk tiers as peers see them. Look-ups compare all 32 bytes of a hash, while the directory stores only
@@ -30,6 +34,8 @@ pub(crate) struct ServedBlocks {
     arenas: Arc<Arenas>,
     disk: Option<Arc<Disk>>,
     buffers: Arc<Semaphore>,
+    /// Nobody waits for these, since a stream keeps them while it waits for one of the others.
+    buffers_ahead: Arc<Semaphore>,
     metrics: Metrics,
 }
 
@@ -43,7 +49,8 @@ struct Buffer {
 impl ServedBlocks {
     /// Serves blocks of the arenas and the disk tier.
     pub(crate) fn new(arenas: Arc<Arenas>, disk: Option<Arc<Disk>>, metrics: Metrics) -> Self {
-        Self { arenas, disk, buffers: Arc::new(Semaphore::new(BUFFER_MIB as usize)), metrics }
+        let buffers = || Arc::new(Semaphore::new(BUFFER_MIB as usize));
+        Self { arenas, disk, buffers: buffers(), buffers_ahead: buffers(), metrics }
     }
 
     fn served(&self, block_bytes: u64) {
@@ -51,12 +58,14 @@ impl ServedBlocks {
         self.metrics.served_bytes.inc_by(block_bytes);
     }
 
-    /// `None` if the block is not there or damaged, or if too many reads are queued.
-    async fn read_from_disk(&self, block: BlockHash, block_bytes: u64) -> Option<BlockBytes> {
+    fn is_on_disk(&self, block: &BlockHash) -> bool {
+        self.disk.as_ref().and_then(|disk| disk.readable()).is_some_and(|tier| tier.contains(block))
+    }
+
+    /// Begins to read a block. `None` if it is not there, or if too many reads are queued.
+    fn read_from_disk(&self, block: BlockHash, block_bytes: u64, share: OwnedSemaphorePermit) -> Option<Loading<'_>> {
         let disk = self.disk.as_ref()?;
-        disk.readable().filter(|tier| tier.contains(&block))?;
-        let mib = u32::try_from(block_bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX).min(BUFFER_MIB);
-        let share = Arc::clone(&self.buffers).acquire_many_owned(mib).await.ok()?;
+        let bytes = usize::try_from(block_bytes).ok()?;
         let (done, read) = oneshot::channel::<Option<(PageBuffer, Checksum)>>();
         let queued = disk.read(&block, block_bytes, move |tier: &DiskTier| {
             if done.is_closed() {
@@ -70,10 +79,11 @@ impl ServedBlocks {
             went_well
         });
         queued?;
-        let (pages, checksum) = read.await.ok()??;
-        let buffer = Buffer { pages, bytes: usize::try_from(block_bytes).ok()?, _share: share };
-        self.served(block_bytes);
-        Some(BlockBytes { bytes: Bytes::from_owner(buffer), checksum })
+        Some(Box::pin(async move {
+            let (pages, checksum) = read.await.ok().flatten().ok_or(BlockRefusal::Gone)?;
+            self.served(block_bytes);
+            Ok(BlockBytes { bytes: Bytes::from_owner(Buffer { pages, bytes, _share: share }), checksum })
+        }))
     }
 }
 
@@ -101,8 +111,11 @@ impl BlockSource for ServedBlocks {
 
     fn load<'a>(&'a self, peer: &'a Peer, block: &'a BlockHash, block_bytes: u64) -> Loading<'a> {
         Box::pin(async move {
-            if let Some(bytes) = self.read_from_disk(*block, block_bytes).await {
-                return Ok(bytes);
+            if self.is_on_disk(block)
+                && let Ok(share) = Arc::clone(&self.buffers).acquire_many_owned(buffer_mib(block_bytes)).await
+                && let Some(reading) = self.read_from_disk(*block, block_bytes, share)
+            {
+                return reading.await;
             }
             // The peer did not have it prepared, or it has lost its slot since.
             for arena in self.arenas.all() {
@@ -110,5 +123,13 @@ impl BlockSource for ServedBlocks {
             }
             self.read(peer, block, block_bytes)
         })
+    }
+
+    fn load_ahead(&self, block: &BlockHash, block_bytes: u64) -> Option<Loading<'_>> {
+        if !self.is_on_disk(block) || self.arenas.pin(block).is_some() {
+            return None;
+        }
+        let share = Arc::clone(&self.buffers_ahead).try_acquire_many_owned(buffer_mib(block_bytes)).ok()?;
+        self.read_from_disk(*block, block_bytes, share)
     }
 }

@@ -48,6 +48,12 @@ pub trait BlockSource: Send + Sync + 'static {
     fn load<'a>(&'a self, _peer: &'a Peer, _block: &'a BlockHash, _block_bytes: u64) -> Loading<'a> {
         Box::pin(ready(Err(BlockRefusal::Gone)))
     }
+
+    /// Begins at once what [`BlockSource::load`] would do for a block whose turn comes soon. `None` if that is not needed, or
+    /// would have to wait.
+    fn load_ahead(&self, _block: &BlockHash, _block_bytes: u64) -> Option<Loading<'_>> {
+        None
+    }
 }
 
 /// Where a client writes the blocks that arrive. Called in order, from one task; it must not block.

@@ -68,7 +68,7 @@ impl Fetcher {
         let mut wanted = absent(arena, rest, |at| !asked[at].disk);
         wanted.retain(|at| tier.contains(&rest[*at]));
         let drive = disk.drive_of(&rest[*wanted.first()?])?;
-        let computed = self.leave_to_compute(arena, &mut wanted, &self.disk_paces[drive], &mut limits);
+        let computed = self.leave_to_compute(arena, rest, &mut wanted, &self.disk_paces[drive], &mut limits);
         disk.drives()[drive].note_load(computed.is_empty());
         for at in &computed {
             asked[*at].disk = true;
@@ -116,16 +116,18 @@ impl Fetcher {
     pub(super) fn leave_to_compute(
         &self,
         arena: &Arena,
+        rest: &[BlockHash],
         wanted: &mut Vec<usize>,
         pace: &Mutex<Pace>,
         limits: &mut Limits,
     ) -> Vec<usize> {
-        let (Some(last), Some(computing)) = (wanted.last(), limits.computing) else { return Vec::new() };
+        let Some(computing) = limits.computing.filter(|_| !wanted.is_empty()) else { return Vec::new() };
         let now = Instant::now();
         let each = arena.region().geometry().block_bytes as f64 / pace.lock().bytes_per_s(now);
-        // Nothing is known of the blocks in between: they count as neither gain nor loss.
-        let bring = (0..=*last).map(|at| match wanted.binary_search(&at) {
+        // The engine would also compute the blocks here that follow a gap. Others count as neither gain nor loss.
+        let bring = rest.iter().enumerate().map(|(at, block)| match wanted.binary_search(&at) {
             Ok(_) => Duration::from_secs_f64(each),
+            Err(_) if arena.tier().lists(block) => Duration::ZERO,
             Err(_) => computing,
         });
         let worth = arbiter::worth(Duration::ZERO, bring, computing);

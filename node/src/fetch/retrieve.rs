@@ -35,7 +35,7 @@ impl Fetcher {
         let objects = self.objects.as_ref()?;
         let mut wanted = absent(arena, rest, |at| !asked[at].objects);
         wanted.retain(|at| objects.contains(&rest[*at]));
-        let computed = self.leave_to_compute(arena, &mut wanted, &self.objects_pace, &mut limits);
+        let computed = self.leave_to_compute(arena, rest, &mut wanted, &self.objects_pace, &mut limits);
         for at in &computed {
             asked[*at].objects = true;
         }

@@ -132,7 +132,7 @@ impl Fetcher {
         let held = AtomicUsize::new(if is_hinted { usize::MAX } else { count_held(&holders) });
         let peers = remote.peers.sources(holders.clone(), &wanted);
         let sources = vec![peers.clone(); remote.bulk.streams()].concat();
-        let (wanted, computed) = self.worth(remote, landing, &sources, wanted, computing);
+        let (wanted, computed) = self.worth(remote, landing, &sources, (span.len(), wanted), computing);
         // Loads do not wait for these, although a probe may fetch some.
         for at in &computed {
             landing.flight.miss(&span[*at]);
@@ -238,18 +238,18 @@ impl Fetcher {
         share.is_empty()
     }
 
-    /// Splits the wanted positions into those to fetch, and those that the engine is expected to compute sooner. If a
+    /// Splits the wanted positions among so many `blocks` into those to fetch, and those that the engine is expected to compute sooner. If a
     /// probe is due, some are in both.
     fn worth(
         &self,
         remote: &Remote,
         landing: Landing<'_>,
         sources: &[PeerHolder],
-        mut wanted: Vec<usize>,
+        (blocks, mut wanted): (usize, Vec<usize>),
         computing: Option<Duration>,
     ) -> (Vec<usize>, Vec<usize>) {
         let reach = sources.iter().map(|holder| holder.blocks).max().unwrap_or(0);
-        wanted.truncate(wanted.partition_point(|at| *at < reach));
+        let usable = wanted.split_off(wanted.partition_point(|at| *at < reach)).first().copied().unwrap_or(blocks);
         let Some(computing) = computing else { return (wanted, Vec::new()) };
         let now = Instant::now();
         let tiers = |holder: &PeerHolder| [Tier::Host, Tier::Disk].map(|tier| remote.peers.pace(&holder.node, tier));
@@ -261,12 +261,12 @@ impl Fetcher {
         };
         let start = paces(0).map(|pace| pace.start(now)).min().unwrap_or_default();
         let mut next = wanted.iter().peekable();
-        let bring = (0..reach).map(|at| match next.next_if_eq(&&at) {
+        let bring = (0..usable).map(|at| match next.next_if_eq(&&at) {
             Some(_) => {
                 let together: f64 = paces(at).map(|pace| pace.bytes_per_s(now)).sum();
                 Duration::from_secs_f64(landing.block_bytes() as f64 / together)
             }
-            // In flight already.
+            // Here, or in flight already.
             None => Duration::ZERO,
         });
         let worth = arbiter::worth(start, bring, computing);

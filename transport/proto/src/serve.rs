@@ -83,6 +83,11 @@ impl Serve {
         (self.out.is_empty() && self.turn < self.asked).then(|| self.hash_of(self.turn))
     }
 
+    /// The blocks that have yet to be passed to [`Serve::handle_block`].
+    pub fn remaining(&self) -> impl Iterator<Item = BlockHash> {
+        (self.turn..self.asked).map(|index| self.hash_of(index))
+    }
+
     /// Takes the block that [`Serve::poll_wanted`] returned, or the reason why it is not available.
     ///
     /// # Errors

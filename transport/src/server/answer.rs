@@ -1,5 +1,6 @@
 //! Answers one stream: reads the request, checks the peer's role and the limits, and runs the handler.
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::slice;
 use std::time::Duration;
@@ -18,6 +19,9 @@ use crate::routes::{Handler, Route};
 use crate::subscription::Sink;
 use crate::wire::{self, WireError};
 use crate::{BlockSource, Compression, Profile};
+
+/// Blocks of a fetch that a slow tier reads at a time: 16. Flash needs several to reach its speed, and works while others are sent.
+const LOADED_AHEAD: usize = 16;
 
 /// How long a peer may read none of the blocks that are sent to it before it counts as gone. Otherwise it would keep them
 /// pinned, and its place among the fetches, for as long as its process lives. Over TCP, the kernel applies this limit.
@@ -229,16 +233,20 @@ impl ServedPeer {
         source: &dyn BlockSource,
     ) -> Outcome {
         let mut accepted = 0;
+        let mut ahead = VecDeque::new();
         while let Some(block) = session.poll_wanted() {
             let mut read = source.read(&self.peer, &block, session.block_bytes());
             if matches!(read, Err(BlockRefusal::Gone)) {
                 if !out.flush().await {
                     return Outcome::Gone;
                 }
-                let loading = source.load(&self.peer, &block, session.block_bytes());
+                let further = session.remaining().take(LOADED_AHEAD).skip(ahead.len());
+                ahead.extend(further.map(|block| source.load_ahead(&block, session.block_bytes())));
+                let loading = ahead[0].take().unwrap_or_else(|| source.load(&self.peer, &block, session.block_bytes()));
                 let Some(loaded) = unless_gone(out.gone(), loading).await else { return Outcome::Gone };
                 read = loaded;
             }
+            ahead.pop_front();
             let is_timed = accepted >= W::BUFFER_BYTES;
             let compresses = self.compresses(is_timed);
             session.set_compresses(compresses);

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -306,5 +307,40 @@ async fn forbidden_and_invalid_fetches_are_refused() {
         let outcome = client.fabric.fetch(&server.target(), request([0], 10), &mut sink, SOON).await;
         let Err(FetchError::Call(CallError::Refused { refusal, .. })) = outcome else { panic!("{outcome:?}") };
         assert_eq!(refusal.code, RefusalCode::UnknownMethod);
+    }
+}
+
+/// Has every other block in a slow tier, and counts the most reads that were under way there.
+#[derive(Default)]
+struct Tiered {
+    blocks: MemorySource,
+    reads: AtomicUsize,
+    most_reads: AtomicUsize,
+}
+
+impl BlockSource for Tiered {
+    fn read(&self, peer: &weft_transport::Peer, block: &BlockHash, bytes: u64) -> Result<BlockBytes, BlockRefusal> {
+        if block.as_bytes()[0] % 2 == 1 { Err(BlockRefusal::Gone) } else { self.blocks.read(peer, block, bytes) }
+    }
+
+    fn load_ahead(&self, block: &BlockHash, _: u64) -> Option<Loading<'_>> {
+        let found = self.blocks.0.get(block).filter(|_| block.as_bytes()[0] % 2 == 1)?;
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        Some(Box::pin(async {
+            self.most_reads.fetch_max(self.reads.fetch_sub(1, Ordering::Relaxed), Ordering::Relaxed);
+            Ok(found.clone())
+        }))
+    }
+}
+
+#[tokio::test]
+async fn a_slow_tier_reads_several_blocks_at_a_time_and_each_is_sent_in_its_turn() {
+    for way in ways() {
+        let source = Arc::new(Tiered { blocks: MemorySource::of(50, 1000), ..Tiered::default() });
+        let (server, client) = pair_of(Routes::new().blocks(&[Role::Node], source.clone()), way);
+        let mut sink = MemorySink::default();
+        client.fabric.fetch(&server.target(), request(0..50, 1000), &mut sink, SOON).await.unwrap();
+        assert!((0..50).all(|number| sink.complete[&(number as usize)] == body(number, 1000)));
+        assert_eq!(source.most_reads.load(Ordering::Relaxed), 8);
     }
 }

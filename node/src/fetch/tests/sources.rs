@@ -96,7 +96,7 @@ async fn a_tier_that_was_too_slow_for_a_while_is_probed() {
         let mut wanted = (0..100).collect();
         pace.lock().observe(TOO_SLOW, Instant::now() - ago);
         let mut limits = Limits { computing: COMPUTING, ..Limits::by(Instant::now()) };
-        let computed = fetcher.leave_to_compute(&here.lease, &mut wanted, &pace, &mut limits);
+        let computed = fetcher.leave_to_compute(&here.lease, &prefix(100), &mut wanted, &pace, &mut limits);
         (wanted.len(), computed.len())
     };
     assert_eq!((left(Duration::ZERO), left(Duration::from_secs(2))), ((0, 100), (32, 100)));
@@ -272,4 +272,17 @@ async fn nodes_that_want_the_same_prefix_fetch_it_from_each_other() {
     join_all(loads).await;
     let sent = *links.0[&owner.bulk.local_addr()].lock().await;
     assert!(sent < 4 * blocks.len(), "the owner sent {sent} blocks");
+}
+
+#[tokio::test]
+async fn a_gap_is_read_from_a_slow_tier_for_the_sake_of_what_follows() {
+    let blocks = prefix(20);
+    let here = World::new().side("here", &blocks[2..]).await;
+    let (fetcher, _) = here.fetcher(Vec::new());
+    let pace = Mutex::new(Pace::default());
+    pace.lock().observe(Measurement { start: Duration::ZERO, took: 2 * LONG, bytes: BLOCK_BYTES }, Instant::now());
+    let mut limits = Limits { computing: Some(LONG), ..Limits::by(Instant::now()) };
+    let computed =
+        [2, 20].map(|end| fetcher.leave_to_compute(&here.lease, &blocks[..end], &mut vec![0, 1], &pace, &mut limits));
+    assert_eq!(computed, [vec![0, 1], vec![]]);
 }
