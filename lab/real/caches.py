@@ -38,6 +38,9 @@ class OwnCaches:
     def start(self, stack: contextlib.ExitStack) -> None:
         """Start its processes, which `stack` will stop."""
 
+    def save_metrics(self) -> None:
+        """Write its metrics beside the logs."""
+
     def connector(self, host: int) -> dict[str, object] | None:  # noqa: ARG002
         """Return the `--kv-transfer-config` of a host's engine."""
         return None
@@ -190,7 +193,9 @@ class Weft(OwnCaches):
         shutil.rmtree(self._testbed.state / "cluster", ignore_errors=True)
         self._cluster = Cluster(self._testbed, self._logs, self._memory, self._drive)
         stack.callback(self._cluster.stop)
-        stack.callback(self._cluster.save_metrics)
+
+    def save_metrics(self) -> None:  # noqa: D102
+        self._cluster.save_metrics()
 
     def connector(self, host: int) -> dict[str, object]:  # noqa: D102
         return self._cluster.connector(host, block_tokens=PAGE_TOKENS)

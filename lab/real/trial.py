@@ -61,6 +61,7 @@ class Trial:
                 engines[HOSTS[-1]].start()
                 engines[HOSTS[-1]].wait_until_ready()
             self._replay(requests[half:], engines, cache, measurement)
+            cache.save_metrics()
         return measurement
 
     def _options(self, situation: Situation) -> list[str]:

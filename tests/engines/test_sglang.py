@@ -80,6 +80,17 @@ class Sglang(SglangFixture):
 class Full(Sglang, unittest.TestCase):
     """One pool."""
 
+    def test_with_sglangs_write_back_the_node_gets_only_what_leaves_the_device(self):
+        engine = self.start(weft=self.weft(verify_share=0), hicache_write_policy="write_back", hicache_ratio=0.25)
+        prompts = [prompt() for _ in range(3 * 4096 // HIT)]
+        before = self.cluster.metric(1, "weft_node_stored_blocks_total")
+        expected = [engine.complete(text, tokens=1)["tokens"] for text in prompts[:4]]
+        self.assertEqual(self.cluster.metric(1, "weft_node_stored_blocks_total"), before)
+        for text in prompts[4:]:
+            engine.complete(text, tokens=1)
+        again = [engine.complete(text, tokens=1) for text in prompts[:4]]
+        self.assertEqual([(one["cached"], one["tokens"]) for one in again], [(HIT, tokens) for tokens in expected])
+
 
 class Windows(Sglang, unittest.TestCase):
     """A contract for each pool."""

@@ -8,7 +8,7 @@ import threading
 import time
 from unittest import mock
 
-from node import Node
+from node import Node, await_that
 from weft_kv import Client, attachment
 
 HOOKS = """on_new_request get_num_new_matched_tokens update_state_after_alloc build_connector_meta update_connector_output
@@ -70,6 +70,21 @@ class Faults(contextlib.ExitStack):
                 break
             pins.append(other.lookup(blocks, 1.0))
             pins[-1].wait(1.0)
+
+    def crowd(self, ranks: int = 1) -> None:
+        """For good, another engine with a huge device has filled the node: it drops all that this engine's device has."""
+        socket, contract = self._clients.call_args.args
+        others = [
+            Client(socket, contract, endpoint="crowd", url="http://127.0.0.1:1", rank=rank or None, device_blocks=1 << 20)
+            for rank in range(ranks)
+        ]
+        for other in others:
+            self.callback(other.close)
+        await_that("it is attached", lambda: all(other.attached for other in others) and not self._node.is_populating())
+        while not self._node.metric("weft_node_evicted_blocks_total"):
+            blocks = [os.urandom(32) for _ in range(128)]
+            for rank, other in enumerate(others):
+                other.store(blocks, bytes(len(blocks) * contract.rank_bytes(rank)))
 
     def slow_copies(self) -> None:
         """Loads and saves take several steps, as large ones do."""

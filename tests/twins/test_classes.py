@@ -62,15 +62,18 @@ class Twins(unittest.TestCase):
         # Injected faults are logged as errors. The node tells whether there were others.
         logging.getLogger("vllm.weft").disabled = SEEDS > 1
         self.alone, self.with_weft = Counter(), Counter()
+        self.dropped_copies = 0
         for seed in range(FIRST_SEED, FIRST_SEED + SEEDS):
             with self.subTest(seed=seed), contextlib.ExitStack() as stack:
                 self.compare(seed, stack)
             if seed % 50 == 49:
                 print(f"{seed + 1 - FIRST_SEED} of {SEEDS} seeds", flush=True)
         print("With weft, and without:", {cost: (count, self.alone[cost]) for cost, count in self.with_weft.items()})
+        print(f"{self.dropped_copies:.0f} blocks have left the node while the device had them")
         if SEEDS > 1:
             self.assertFalse(excesses(self.alone, self.with_weft))
             self.assertGreater(self.with_weft["loaded_tokens"], 0.02 * self.alone["computed_tokens"], "weft has hardly loaded")
+            self.assertGreater(self.dropped_copies, 0, "nothing had to be written back")
 
     def compare(self, seed: int, stack: contextlib.ExitStack) -> None:
         scenario, kind, vllm, weft = draw(seed)
@@ -80,6 +83,8 @@ class Twins(unittest.TestCase):
         twins = [ClassesTwin(self.model, transfer, kind, vllm) for transfer in (None, node.engine("twin", **weft))]
         for twin in twins:
             stack.callback(twin.engine.stop)
+        if seed % 2:
+            faults.crowd(vllm["tensor_parallel_size"])
         count_node_tokens(twins[1], node, faults)
         alone = Player(twins[0]).play(scenario)
         with_weft = Player(twins[1], faults).play(scenario)
@@ -88,6 +93,7 @@ class Twins(unittest.TestCase):
         if found := list(differences(scenario, alone, with_weft)):
             self.fail("\n".join([f"{kind} {vllm} {weft}", *found[:8]]))
 
+        self.dropped_copies += node.metric("weft_node_dropped_copies_total")
         if faults.has_raised:
             # A rank's fault reaches the scheduler with the next step.
             Player(twins[1]).play(Scenario(-1 - seed, rounds=1))

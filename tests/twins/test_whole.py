@@ -24,7 +24,10 @@ FAULTS: list[Faults] = []
 
 def play(llm, scenarios: list[Scenario], adapters: list[Path]) -> list[Record]:
     twin = WholeTwin(llm, adapters)
-    return [Player(twin, *FAULTS).play(scenario) for scenario in scenarios]
+    first = Player(twin, *FAULTS).play(scenarios[0])
+    for faults in FAULTS:
+        faults.crowd()
+    return [first, *(Player(twin, *FAULTS).play(scenario) for scenario in scenarios[1:])]
 
 
 class Whole(unittest.TestCase):

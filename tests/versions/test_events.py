@@ -110,7 +110,8 @@ class Events(Fixture):
         self.node.stop()
         self.node = Node(self.folder / "small", memory="2MiB")
         self.addCleanup(self.node.stop)
-        one, subscriber = self.publishing("one")
+        # The node would go on listing what it can recall from the device.
+        one, subscriber = self.publishing("one", write_back=False)
         self.cached(one, PROMPT)
         subscriber.await_blocks(PAGES)
         other = self.engine("other")

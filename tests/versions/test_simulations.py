@@ -22,7 +22,8 @@ def turns() -> list[list[int]]:
     sessions = [[0, *range(100 * number, 100 * number + chance.randint(5, 9))] for number in range(1, 41)]
     prompts = []
     for session in chance.choices(sessions, k=160):
-        session += [session[-1] + 1] * (len(session) < 15)
+        if len(session) < 15:
+            session.append(session[-1] + 1)
         prompts.append(list(session))
     return prompts
 
@@ -36,7 +37,9 @@ class Simulations(Fixture):
 
     def test_they_count_as_vllm_does(self):
         prompts = [tokens(blocks) for blocks in turns()]
-        engine = self.engine("real", vllm={"num_gpu_blocks_override": DEVICE_TOKENS // 16 + 1, "max_num_batched_tokens": STEP_TOKENS})
+        engine = self.engine(
+            "real", vllm={"num_gpu_blocks_override": DEVICE_TOKENS // 16 + 1, "max_num_batched_tokens": STEP_TOKENS}
+        )
         real = sum(len(prompt) - self.cached(engine, prompt) for prompt in prompts)
         simulated, (alone, planned) = self.simulated(prompts), self.planned()
         print(f"computed: {real} by vLLM, {simulated} simulated, {planned} planned, {alone} planned without weft")
@@ -48,7 +51,12 @@ class Simulations(Fixture):
     def simulated(self, prompts: list[list[int]]) -> int:
         node = Node(self.folder / "simulated", self.memory)
         self.addCleanup(node.stop)
-        settings = {"endpoint": "simulated", "addr": "127.0.0.1:0", "node_socket": str(node.socket), "model_folder": str(TOKENIZER)}
+        settings = {
+            "endpoint": "simulated",
+            "addr": "127.0.0.1:0",
+            "node_socket": str(node.socket),
+            "model_folder": str(TOKENIZER),
+        }
         settings |= {"kv_bytes_per_token": TOKEN_BYTES, "device_tokens": DEVICE_TOKENS, "max_num_batched_tokens": STEP_TOKENS}
         log = self.folder / "engine.log"
         command = [os.environ["WEFT"], "engine-sim", *(f"--set={name}={json.dumps(value)}" for name, value in settings.items())]

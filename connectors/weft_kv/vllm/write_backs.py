@@ -15,7 +15,7 @@ from vllm.v1.core.kv_cache_utils import KVCacheBlock, get_block_hash
 from vllm.v1.request import Request
 
 from weft_kv.vllm import free_pages
-from weft_kv.vllm.backed_blocks import BackedBlocks
+from weft_kv.vllm.backed_blocks import BackedBlock, BackedBlocks
 from weft_kv.vllm.held_pages import SAVE_BYTES_PER_SECOND, HeldPages
 from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.recalls import Recalls
@@ -50,6 +50,7 @@ class WriteBacks:
         self.backed = backed
         self.recalls = recalls
         self._groups = plan.groups
+        self._page_tokens = min(group.page_tokens for group in plan.groups)
         self._pool = pool
         self._queue = queue
         self._held = held
@@ -58,6 +59,8 @@ class WriteBacks:
         self._ahead_pages = min(self._pages((ORDER_STEPS + 1) * step_tokens), len(pool.blocks) // AHEAD_SHARE)
         self._look_tokens = self._ahead_pages * step_tokens // self._pages(step_tokens) // LOOKS
         self._tokens_to_look = 0
+        self._at_risk: set[BackedBlock] = set()
+        """Blocks whose pages running requests may take before a write-back would end."""
         self._waiting_since: dict[Request, float] = {}
         self._awaited_pages = 0
         """What the requests need that this step has put off."""
@@ -71,8 +74,8 @@ class WriteBacks:
         if not (self.backed.by_page or self._held.borrowed_pages):
             return True
         rest = request.num_tokens - local_tokens - loaded_tokens
-        own = self._pages(loaded_tokens + min(rest, (ORDER_STEPS + 1) * self._step_tokens))
-        needed = own + self._awaited_pages + self._running_pages({}, ORDER_STEPS + 1)
+        own = self._pages(loaded_tokens + min(rest, (ORDER_STEPS + 1) * self._step_tokens) + self._page_tokens)
+        needed = own + self._awaited_pages + self._running_pages({}, ORDER_STEPS + 1, self._page_tokens)
         if time.monotonic() > since + self._deadline + needed * self.backed.page_bytes / SAVE_BYTES_PER_SECOND:
             return True
         hits = set(request.block_hashes[: local_tokens // self._pool.hash_block_size])
@@ -94,8 +97,10 @@ class WriteBacks:
         for slots in self.recalls.take():
             self.backed.write_back(filter(None, map(self.backed.by_slot.get, slots)))
         self._tokens_to_look -= tokens
-        if self._tokens_to_look > 0:
+        if self._tokens_to_look > 0 and not self._at_risk:
             return
+        self.backed.drop(one for one in self._at_risk if not one.is_cached)
+        self._at_risk = set()
         if self.backed.by_page:
             self._order_coldest(scheduled)
         self._tokens_to_look = self._look_tokens
@@ -110,23 +115,30 @@ class WriteBacks:
 
     def _order_coldest(self, scheduled: Mapping[str, int]) -> None:
         # Until a load has ended, its blocks take room at the node, too. After that, further write-backs evict nothing.
-        loading = sum(len(table) for order in self._held.loads.values() for one in order.transfers for table in one.tables.values())
-        wanted = self._running_pages(scheduled, 2 * ORDER_STEPS + 1) + max(self._awaited_pages, self._ahead_pages - loading)
+        loading = sum(
+            len(table) for order in self._held.loads.values() for one in order.transfers for table in one.tables.values()
+        )
+        wanted = self._running_pages(scheduled, 2 * ORDER_STEPS + 1, self._page_tokens)
+        wanted += max(self._awaited_pages, self._ahead_pages - loading)
         # If these were kept from running requests, they would take pages from the middle of a prompt instead of its end.
-        too_late = self._running_pages(scheduled, ORDER_STEPS)
+        too_late = self._running_pages(scheduled, ORDER_STEPS, ORDER_STEPS)
         pages = list(islice(self._evicted_next(self._awaited_hits), max(too_late, wanted - self._held.borrowed_pages)))
-        self.backed.drop(self.backed.on(pages[:too_late]))
-        self.backed.write_back(reversed(self.backed.on(pages[too_late:])))
+        self._at_risk = set(self.backed.on(pages[:too_late]))
+        self.backed.write_back(one for one in reversed(self.backed.on(pages[too_late:])) if one not in self._at_risk)
 
     def _evicted_next(self, hits: Collection[bytes]) -> Iterator[KVCacheBlock]:
         pages = free_pages.coldest_first(self._pool)
         return (page for page in pages if page.block_hash is None or get_block_hash(page.block_hash) not in hits)
 
-    def _running_pages(self, scheduled: Mapping[str, int], steps: int) -> int:
-        """Estimate the pages that the admitted requests take in so many steps after this one."""
-        admitted = (*self._queue.running, *self._held.loads)
-        left = (request.num_tokens - request.num_computed_tokens - scheduled.get(request.request_id, 0) for request in admitted)
-        return self._pages(min(sum(max(tokens, steps) for tokens in left), steps * self._step_tokens))
+    def _running_pages(self, scheduled: Mapping[str, int], steps: int, decoded_tokens: int) -> int:
+        """Estimate the pages that admitted requests take after this step: for so many of prefill, and then for decode."""
+        size, prefill, decode = self._page_tokens, 0, 0
+        for request in (*self._queue.running, *self._held.loads):
+            computed = request.num_computed_tokens + scheduled.get(request.request_id, 0)
+            known = max(computed, request.num_tokens)
+            prefill += (known - 1) // size - (computed - 1) // size
+            decode += (known + decoded_tokens - 1) // size - (known - 1) // size
+        return self._pages(min(prefill * size, steps * self._step_tokens) + decode * size)
 
     def _pages(self, tokens: int) -> int:
         kept = (tokens if group.reach is None else min(tokens, group.reach + self._step_tokens) for group in self._groups)
