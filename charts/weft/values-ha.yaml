@@ -8,6 +8,7 @@ metadata:
     requests: {cpu: "2", memory: 4Gi}
     limits: {memory: 8Gi}
 node:
+  # At least the KV cache on the GPUs of a host. This suits four H100; `50%` takes half of each host.
   hostMemory: 256GiB
   cpu: "4"
 router:

@@ -83,7 +83,7 @@ node:
   enabled: true
   # Whether an install is refused if node daemons of another release use the same folders of the same hosts. Helm needs permission to list the DaemonSets of all namespaces for this.
   checkHosts: true
-  # Shared memory for blocks on each GPU host, such as `64GiB`. It is allocated completely at start.
+  # Shared memory for blocks on each GPU host, such as `1TiB`; or a share of the smallest such host, such as `50%`, for which Helm has to list the nodes. Give it at least as much as the KV cache on the GPUs of a host: the default suits one GPU. It is allocated completely at start.
   hostMemory: 32GiB
   # Memory of the daemon in addition to `hostMemory`. Default: what it needs to fill the tiers below with small blocks: about 2GiB, 5GiB for each TiB of `hostMemory`, and 256MiB for each TiB of them. With less, its indexes are smaller; a daemon with too little refuses to start, and reports the reason.
   overhead: ""
@@ -95,8 +95,10 @@ node:
     path: ""
     # Disk space for the tier, of all devices together, such as `2TiB`. The tier grows to this size.
     size: ""
-    # Blocks to write to a disk that is full: `seen_twice` writes only blocks that were reused, which reduces flash wear; `all` writes all blocks.
-    admission: seen_twice
+    # Blocks to write to a disk that is full: `likeliest` writes all while `writeBudget` is ample, and then those that are likeliest to be read; `seen_twice` only blocks that were reused; `all` every block.
+    admission: likeliest
+    # Bytes that a host may write to its drives in a day, such as `84TiB`: their capacity times their rated drive writes per day. Default: their capacity.
+    writeBudget: ""
   # Object storage tier below the others, shared by all node daemons. Its blocks survive the loss of any host.
   object:
     # Bucket, such as `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`. Default: no object storage tier.

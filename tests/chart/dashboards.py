@@ -152,6 +152,10 @@ BOARDS = {
             "{{instance}}": rate("weft_node_evicted_blocks_total", PROCESS), "of tenants: {{reason}}": rate("weft_node_evicted_tenant_blocks_total", "reason"),
             "never requested": rate("weft_node_evicted_unused_blocks_total"),
         }, "To make room. Also, over all nodes, blocks of tenants that were over their quota, and those that were never requested."),
+        Panel("Blocks that a device or a peer has", "count:blocks/s", {
+            "dropped from memory": rate("weft_node_dropped_copies_total"), "recalled": rate("weft_node_recalled_blocks_total"),
+            "not written back": rate("weft_node_missed_write_backs_total"),
+        }, "They make room first. Only those that are not written back are lost."),
         Panel("Block lifetime", "s", {
             "in host memory, p50": quantile(0.5, "weft_node_block_lifetime_seconds"),
             "on disk": f'{gauge("weft_node_blocks", tier="disk")} / ({rate("weft_node_disk_blocks_total", outcome="evicted")} > 0)',
@@ -174,6 +178,8 @@ BOARDS = {
         Panel("Blocks read from the disk tier", "count:blocks/s", {"{{outcome}}": rate("weft_node_promotions_total", "outcome")}),
         Panel("Blocks of the disk tier", "count:blocks/s", {"{{outcome}}": rate("weft_node_disk_blocks_total", "outcome")}, "corrupt: did not match their checksums, and were not served. locked: written with another key.", may_be_empty=NO_DISK),
         Panel("Written to the device in total", "bytes", {"{{instance}}": gauge("weft_node_disk_wear_bytes", "max", PROCESS)}, "Compare this with the endurance in the device's data sheet.", may_be_empty=NO_DISK),
+        Panel("Budget of writes left", "percentunit", {"{{instance}}": gauge("weft_node_disk_write_balance", "max", PROCESS)}, "Of one day. Below a half, blocks are selected.", may_be_empty=NO_DISK),
+        Panel("Slow drives", "short", {"{{instance}}": gauge("weft_node_drive_slowdown", "max", PROCESS)}, "How many times as long the slowest drive takes as the others; 1 if none is slow.", may_be_empty=NO_DISK),
         Panel("Device errors", "count:calls/s", {"{{instance}}": rate("weft_node_disk_errors_total", PROCESS)}, may_be_empty=NO_DISK),
         Panel("Failed segments", "short", {"{{instance}}": gauge("weft_node_disk_failed_segments", "max", PROCESS)}, "Not used again.", may_be_empty=NO_DISK),
         Panel("Object tier", "Bps", {"{{outcome}}": rate("weft_node_object_bytes_total", "outcome")}, may_be_empty=NO_BUCKET),

@@ -94,6 +94,9 @@ CASES = {
                        [series("weft_node_divergence_blocks", "600x60", tier="host", **POD)], "30m", POD),
     "WeftDiskErrors": ([series("weft_node_disk_errors_total", "0x10 1x60", **POD)], [series("weft_node_disk_errors_total", "1x60", **POD)], "15m", POD),
     "WeftDriveLost": ([series("weft_node_drive_phase", "1x60", drive="/a", phase="aside", **POD)], [series("weft_node_drive_phase", "1x60", drive="/a", phase="open", **POD)], "15m", {"drive": "/a", **POD}),
+    "WeftDriveSlow": (*([series("weft_node_drive_slowdown", times, drive="/a", **POD)] for times in ("9x60", "1x60")), "40m", {"drive": "/a", **POD}),
+    "WeftWriteBudgetSpent": (*([series("weft_node_disk_write_balance", left, **POD), series("weft_node_disk_write_budget_bytes", "9x90", **POD)]
+                               for left in ("0.03x90", "0.5x90")), "70m", POD),
     "WeftTierLimited": ([series("weft_node_limit_reached", "1x60", limit="disk_index", **POD)], [series("weft_node_limit_reached", "1x5 0x60", limit="disk_index", **POD)], "20m", {"limit": "disk_index", **POD}),
     "WeftDiskCorrupt": ([series("weft_node_checksum_failures_total", "0x10 9x60", source="disk", **POD)], [series("weft_node_checksum_failures_total", "0x10 9x60", source="host", **POD)], "60m", POD),
     "WeftObjectUnwritten":

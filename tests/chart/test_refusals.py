@@ -40,6 +40,7 @@ REFUSED = {
     "a folder for a bucket": (["node.object.url=file:///kv", "node.object.size=1TiB"], "url"),
     "an unknown value": (["metadata.replicas=3"], "replicas"),
     "an unknown value at the top": (["metdata.members=3"], "metdata"),
+    "a share of hosts that Helm cannot see": (["node.hostMemory=50%"], "Give a size"),
     "a size of nothing": (["node.hostMemory=64GB"], "hostMemory"),
     "a request in units of weft": (["metadata.resources.requests.memory=6GB"], "metadata.resources.requests.memory is 6GB"),
     "a level of other loggers": (["log.level=verbose"], "/log/level"),
@@ -92,7 +93,7 @@ class ApiServer(http.server.BaseHTTPRequestHandler):
     current = single | {"metadata": running["metadata"] | {"annotations": removing}}
     connection = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": running["metadata"] | {"name": "weft-connection"}, "data": {"cluster": "weft"}}
     kinds = {
-        "v1": "ServiceAccount ConfigMap Secret Service Pod ResourceQuota", "apps/v1": "StatefulSet DaemonSet Deployment", "batch/v1": "Job",
+        "v1": "ServiceAccount ConfigMap Secret Service Pod ResourceQuota Node", "apps/v1": "StatefulSet DaemonSet Deployment", "batch/v1": "Job",
         "networking.k8s.io/v1": "NetworkPolicy", "policy/v1": "PodDisruptionBudget",
         "rbac.authorization.k8s.io/v1": "Role RoleBinding",
     }
@@ -105,11 +106,14 @@ class ApiServer(http.server.BaseHTTPRequestHandler):
         **{("/apis/" if "/" in version else "/api/") + version: {
             "kind": "APIResourceList", "groupVersion": version, "resources": [
                 {"name": kind.lower().replace("policy", "policie") + "s", "singularName": kind.lower(),
-                 "namespaced": True, "kind": kind, "verbs": ["get"]} for kind in names.split()]}
+                 "namespaced": kind != "Node", "kind": kind, "verbs": ["get"]} for kind in names.split()]}
            for version, names in kinds.items()},
         "/api/v1/namespaces/weft/configmaps/weft-connection": connection,
         "/api/v1/namespaces/weft/secrets/copied-ca": {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "copied-ca", "namespace": "weft"}},
         "/api/v1/namespaces/weft/configmaps/kube-root-ca.crt": connection | {"metadata": {"name": "kube-root-ca.crt"}},
+        "/api/v1/nodes": {"apiVersion": "v1", "kind": "NodeList", "items": [
+            {"metadata": {"name": memory, "labels": labels}, "status": {"capacity": {"memory": memory}}} for memory, labels in
+            (("2Ti", {"nvidia.com/gpu.present": "true"}), ("1056300000Ki", {"nvidia.com/gpu.present": "true"}), ("8Gi", {}))]},
         "/apis/apps/v1/daemonsets": {"apiVersion": "apps/v1", "kind": "DaemonSetList", "items": [daemons]},
         "/apis/apps/v1/namespaces/weft/statefulsets/weft-metadata": running,
         "/apis/apps/v1/namespaces/weft/statefulsets/weft-old-metadata": older,
@@ -156,6 +160,12 @@ def test_an_upgrade_that_fits_the_running_release_is_rendered(kubeconfig):
     for size in ("1Ti", "1024Gi", "1099511627776"):
         done = upgrade(kubeconfig, "metadata.members=5", f"metadata.persistence.size={size}")
         assert done.returncode == 0, done.stderr
+
+
+def test_a_share_of_memory_is_that_of_the_smallest_gpu_host(kubeconfig):
+    done = upgrade(kubeconfig, "metadata.members=5", "metadata.persistence.size=1Ti", "node.hostMemory=50%", "node.overhead=1GiB")
+    assert 'host_memory = "503GiB"' in done.stdout, done.stderr
+    assert f"memory: {504 * 1024}Mi" in done.stdout
 
 
 def test_an_upgrade_removes_members_before_their_pods_stop(kubeconfig):

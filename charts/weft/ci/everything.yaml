@@ -17,7 +17,7 @@ metadata:
   podLabels: {team: inference}
 node:
   hugePages: true
-  disk: {path: /mnt/nvme/weft, size: 2TiB, admission: all}
+  disk: {path: /mnt/nvme/weft, size: 2TiB, admission: all, writeBudget: 6TiB}
   object: {url: "s3://kv/weft", size: 10TiB, secretName: bucket}
   atRestSecret: master
   maxUnavailable: 10%

@@ -221,6 +221,22 @@ groups:
           summary: A node daemon does not use one of its drives
           description: "{{ $labels.drive }} has failed or hangs. Its blocks are fetched from other nodes or computed again."
           runbook_url: docs/runbooks/WeftDriveLost.md
+      - alert: WeftDriveSlow
+        expr: weft_node_drive_slowdown > 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: A drive of a node daemon is slow
+          description: '{{ $labels.drive }} takes {{ $value | printf "%.0f" }} times as long as the others, and gets fewer blocks.'
+          runbook_url: docs/runbooks/WeftDriveSlow.md
+      - alert: WeftWriteBudgetSpent
+        expr: weft_node_disk_write_balance < 0.1 and weft_node_disk_write_budget_bytes > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A node daemon has spent its budget of writes
+          description: Blocks that leave its memory are lost, although they are likely to be requested again.
+          runbook_url: docs/runbooks/WeftWriteBudgetSpent.md
       - alert: WeftTierLimited
         expr: weft_node_limit_reached > 0
         for: 15m

@@ -75,11 +75,35 @@ app.kubernetes.io/component: {{ .component }}
 {{- toJson $drives -}}
 {{- end -}}
 
+{{/* Host memory of a node daemon, as a size. Pods have to request an amount, so a share is that of the smallest host. */}}
+{{- define "weft.hostMemory" -}}
+{{- $value := .Values.node.hostMemory -}}
+{{- if hasSuffix "%" $value -}}
+{{- $selector := include "weft.nodeSelector" . | fromJson -}}
+{{- $least := 0 -}}
+{{- range $host := (lookup "v1" "Node" "" "").items -}}
+{{- $matches := true -}}
+{{- range $label, $wanted := $selector -}}
+{{- $matches = and $matches (eq (dig "metadata" "labels" $label "?" $host) $wanted) -}}
+{{- end -}}
+{{- $bytes := include "weft.bytes" (dig "status" "capacity" "memory" 0 $host) | int64 -}}
+{{- if and $matches $bytes }}{{ $least = min $bytes ($least | default $bytes) }}{{ end -}}
+{{- end -}}
+{{- if not $least -}}
+{{- fail (printf "node.hostMemory is %s, but Helm sees no host with the labels %s. `helm template` and Argo CD never do. Give a size, such as node.hostMemory=1TiB." $value (toJson $selector)) -}}
+{{- end -}}
+{{- /* Hosts of one kind differ by some MiB, which should not restart the daemons. */ -}}
+{{- div (mul $least (trimSuffix "%" $value | int64)) 107374182400 | max 1 }}GiB
+{{- else -}}
+{{- include "weft.size" $value -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Memory of a node daemon besides its host memory, in MiB. A test in node/src/node/memory.rs compares it with its needs. */}}
 {{- define "weft.overhead" -}}
 {{- $drives := include "weft.drives" . | fromJsonArray -}}
 {{- with .Values.node -}}
-{{- $mib := add 1888 (div (include "weft.mib" .hostMemory) 208) (mul 64 (len $drives)) -}}
+{{- $mib := add 1888 (div (include "weft.hostMemory" $ | include "weft.mib") 208) (mul 64 (len $drives)) -}}
 {{- if $drives }}{{ $mib = add $mib (div (include "weft.mib" .disk.size) 4096) }}{{ end -}}
 {{- if .object.url }}{{ $mib = add $mib (min 8192 (div (include "weft.mib" .object.size) 4096)) }}{{ end -}}
 {{- if .overhead }}{{ include "weft.mib" .overhead }}{{ else }}{{ max 2048 $mib }}{{ end -}}

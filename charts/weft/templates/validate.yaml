@@ -99,7 +99,7 @@
 {{- range $key := list "member" "members" "data" "identity" "fabric" "admin" "blocks_max" }}
 {{- if hasKey $.Values.metadata.settings $key }}{{ fail (printf "metadata.settings.%s: the chart sets it itself." $key) }}{{ end }}
 {{- end }}
-{{- range $key := list "name" "metadata" "identity" "fabric" "bulk" "admin" "socket" "state_dir" "host_memory" "allow_uids" "labels" "disk.path" "disk.size" "disk.admission" "object.url" "object.size" "at_rest.key_file" "drain.within" }}
+{{- range $key := list "name" "metadata" "identity" "fabric" "bulk" "admin" "socket" "state_dir" "host_memory" "allow_uids" "labels" "disk.path" "disk.size" "disk.admission" "disk.write_budget" "object.url" "object.size" "at_rest.key_file" "drain.within" }}
 {{- if hasKey $.Values.node.settings $key }}{{ fail (printf "node.settings.%s: the chart sets it itself; see values.yaml." $key) }}{{ end }}
 {{- end }}
 {{- range $key := list "name" "metadata" "identity" "fabric" "http" "admin" "models" "endpoints" "index_bytes" "ext_proc.listen" "ext_proc.client_ca" "traces.collector" "traces.share" "cache_salt" "keys.keyless" "keys.file" "tls.cert" "tls.key" "engine_tls.ca" }}

@@ -20,7 +20,7 @@ data:
     {{- end }}
     socket = "/run/weft/node.sock"
     state_dir = "/var/lib/weft/node"
-    host_memory = {{ include "weft.size" .Values.node.hostMemory | quote }}
+    host_memory = {{ include "weft.hostMemory" . | quote }}
     allow_uids = [{{ range $index, $uid := .Values.node.allowUids }}{{ if $index }}, {{ end }}{{ $uid | int64 }}{{ end }}]
     metadata = [{{ include "weft.metadataAddresses" . }}]
 
@@ -32,7 +32,13 @@ data:
     [disk]
     path = [{{ range $index, $drive := include "weft.drives" $ | fromJsonArray }}{{ if $index }}, {{ end }}{{ $drive.mount | quote }}{{ end }}]
     size = {{ include "weft.size" .size | quote }}
+    {{- /* Images of earlier releases do not know the name of the default. */}}
+    {{- if ne .admission "likeliest" }}
     admission = {{ .admission | quote }}
+    {{- end }}
+    {{- with .writeBudget }}
+    write_budget = {{ include "weft.size" . | quote }}
+    {{- end }}
     {{- end }}
     {{- end }}
     {{- with .Values.node.object }}

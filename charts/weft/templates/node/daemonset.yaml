@@ -3,7 +3,7 @@
 {{- with .Values.node }}
 {{- $overhead := include "weft.overhead" $ | int64 }}
 {{- $drives := include "weft.drives" $ | fromJsonArray }}
-{{- $memory := include "weft.mib" .hostMemory | int64 }}
+{{- $memory := include "weft.hostMemory" $ | include "weft.mib" | int64 }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
