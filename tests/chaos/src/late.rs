@@ -64,7 +64,9 @@ impl Late {
     /// # Errors
     /// A tool failed.
     pub(crate) fn end(self) -> Result<()> {
-        ip(&["-n", &self.namespace, "rule", "del", "iif", "lo", "lookup", TABLE])
+        ip(&["-n", &self.namespace, "rule", "del", "iif", "lo", "lookup", TABLE])?;
+        // Closing the device does not always remove it, and the next delay here needs its name.
+        ip(&["-n", &self.namespace, "link", "del", DEVICE])
     }
 }
 

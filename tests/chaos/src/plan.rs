@@ -39,7 +39,7 @@ impl Plan {
         addrs: Vec<(Place, std::net::Ipv4Addr)>,
         seed: u64,
     ) -> Result<Self> {
-        for name in ["certs", "config", "logs"] {
+        for name in ["certs", "config", "logs", "socket"] {
             let folder = state.join(name);
             if folder.exists() {
                 fs::remove_dir_all(&folder).with_context(|| format!("cannot empty {}", folder.display()))?;
