@@ -198,6 +198,17 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test]
+    async fn memory_of_less_than_half_the_devices_is_named_with_the_size_to_set() {
+        let arenas = crate::fixtures::arenas(2);
+        let arena = arenas.attach(&crate::fixtures::contract(1 << 16), &[]).unwrap();
+        arena.tier().add_device(64, Box::new(drop));
+        assert_eq!(of_memory(&arenas.all()), None);
+        arena.tier().add_device(64, Box::new(drop));
+        let Shortfall { seen, remedy } = of_memory(&arenas.all()).unwrap();
+        assert!(seen.contains("only 25 %") && remedy.contains("to 8MiB or more"), "{seen}: {remedy}");
+    }
+
     #[test]
     fn messages_keep_their_bytes() {
         let one = Shortfall { seen: "s".to_owned(), remedy: "r".to_owned() };

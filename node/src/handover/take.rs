@@ -119,3 +119,20 @@ fn holder(peer: &Peer, offer: &OfferRequest) -> Result<Option<PeerHolder>, Refus
         (None, _) => Ok(None),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{BLOCK_BYTES, LONG, arenas, contract, fetcher, prefix};
+
+    #[tokio::test]
+    async fn a_prefetch_recalls_nothing_from_the_devices_here() {
+        let arenas = arenas(2);
+        let arena = arenas.attach(&contract(BLOCK_BYTES), &[]).unwrap();
+        let (sender, recalls) = std::sync::mpsc::sync_channel(1);
+        let device = arena.tier().add_device(64, Box::new(move |blocks| drop(sender.try_send(blocks)))).unwrap();
+        arena.tier().back(device, Owner::NOBODY, &prefix(8));
+        fetch_prefix(&fetcher(), &arena, Owner::NOBODY, &prefix(10), Instant::now() + LONG, Vec::new()).await;
+        assert_eq!(recalls.try_recv().ok(), None);
+    }
+}
