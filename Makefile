@@ -318,7 +318,7 @@ sanitize: setup ## run the tests of shared memory under AddressSanitizer, includ
 
 crash: setup ## run crash tests: the metadata log on a disk that loses writes, the disk tier of a killed process, and a killed node (ROUNDS=…)
 	WEFT_LOG_SEEDS=$(or $(ROUNDS),3000) $(CARGO) test --locked -p weft-metadata --lib log::crash_test
-	WEFT_CRASH_ROUNDS=$(or $(ROUNDS),3000) $(CARGO) test --locked --release -p weft-store --test store crash::
+	WEFT_CRASH_ROUNDS=$(or $(ROUNDS),3000) $(CARGO) test --locked -p weft-store --test store crash::
 	WEFT_CRASH_ROUNDS=$(or $(ROUNDS),300) $(CARGO) test --locked -p weft-node --test node kills::
 
 bench: release ## run all benchmarks on this machine, and write the results to target/bench/benchmarks.md
