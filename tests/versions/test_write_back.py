@@ -44,6 +44,12 @@ class WriteBack(Fixture):
             self.assertEqual([engine.cached[name] for name in names], [TOKENS] * 4)
         self.assertEqual(engine.worker.read["wrong"], 0)
 
+    def test_requests_that_need_the_pages_of_each_others_hits_do_not_wait_for_each_other(self):
+        engine = self.filled(deadline=600)
+        names = [engine.add(prompt(number) + [9] * 370) for number in range(8, 26)]
+        await_that("all have begun", lambda: [engine.step() for _ in range(20)] and all(map(engine.answers.get, names)))
+        self.assertEqual(engine.worker.read["wrong"], 0)
+
     def test_an_idle_engine_gives_another_one_what_only_its_device_has(self):
         first, second = self.filled(), self.engine("second")
         name = second.add(prompt(14))

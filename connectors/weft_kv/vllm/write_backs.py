@@ -65,7 +65,7 @@ class WriteBacks:
         self._awaited_pages = 0
         """What the requests need that this step has put off."""
         self._awaited_hits: set[bytes] = set()
-        """vLLM's hashes of their hits, whose pages they will not evict."""
+        """vLLM's hashes of the first one's hit. It will not evict these pages, but may evict those of the others' hits."""
 
     def has_room(self, request: Request, local_tokens: int, loaded_tokens: int) -> bool:
         """Whether a request can get pages, for its load and its first steps, without evicting a backed block."""
@@ -83,8 +83,9 @@ class WriteBacks:
         if self.backed.by_page.keys().isdisjoint(pages) and (len(pages) == needed or not self._held.borrowed_pages):
             return True
         self._waiting_since[request] = since
+        if not self._awaited_pages:
+            self._awaited_hits = hits
         self._awaited_pages += own
-        self._awaited_hits |= hits
         return False
 
     def forget(self, request: Request) -> None:
@@ -121,7 +122,7 @@ class WriteBacks:
         wanted = self._running_pages(scheduled, 2 * ORDER_STEPS + 1, self._page_tokens)
         wanted += max(self._awaited_pages, self._ahead_pages - loading)
         # If these were kept from running requests, they would take pages from the middle of a prompt instead of its end.
-        too_late = self._running_pages(scheduled, ORDER_STEPS, ORDER_STEPS)
+        too_late = self._running_pages(scheduled, ORDER_STEPS, ORDER_STEPS) if self._queue.running else 0
         pages = list(islice(self._evicted_next(self._awaited_hits), max(too_late, wanted - self._held.borrowed_pages)))
         self._at_risk = set(self.backed.on(pages[:too_late]))
         self.backed.write_back(one for one in reversed(self.backed.on(pages[too_late:])) if one not in self._at_risk)
