@@ -56,7 +56,10 @@ class WriteBacks:
         self._held = held
         self._step_tokens = step_tokens
         self._deadline = deadline
-        self._ahead_pages = min(self._pages((ORDER_STEPS + 1) * step_tokens), len(pool.blocks) // AHEAD_SHARE)
+        sizes = self._pages((ORDER_STEPS + 1) * step_tokens), len(pool.blocks) // AHEAD_SHARE
+        self._ahead_pages = min(sizes)
+        self._round_pages = max(sizes)
+        """Further waiting requests join a write-back until it has so many pages."""
         self._look_tokens = self._ahead_pages * step_tokens // self._pages(step_tokens) // LOOKS
         self._tokens_to_look = 0
         self._at_risk: set[BackedBlock] = set()
@@ -73,18 +76,18 @@ class WriteBacks:
         self._tokens_to_look = 0
         if not (self.backed.by_page or self._held.borrowed_pages):
             return True
+        # Its own wait begins with its turn. One write-back for a whole burst would delay the first request like the last.
+        if self._awaited_pages >= self._round_pages:
+            return False
         rest = request.num_tokens - local_tokens - loaded_tokens
         own = self._pages(loaded_tokens + min(rest, (ORDER_STEPS + 1) * self._step_tokens) + self._page_tokens)
-        needed = own + self._awaited_pages + self._running_pages({}, ORDER_STEPS + 1, self._page_tokens)
-        if time.monotonic() > since + self._deadline + needed * self.backed.page_bytes / SAVE_BYTES_PER_SECOND:
-            return True
-        hits = set(request.block_hashes[: local_tokens // self._pool.hash_block_size])
-        pages = [page.block_id for page in islice(self._evicted_next(hits), needed)]
-        if self.backed.by_page.keys().isdisjoint(pages) and (len(pages) == needed or not self._held.borrowed_pages):
-            return True
-        self._waiting_since[request] = since
         if not self._awaited_pages:
+            hits = set(request.block_hashes[: local_tokens // self._pool.hash_block_size])
+            copying_seconds = max(own, self._held.borrowed_pages) * self.backed.page_bytes / SAVE_BYTES_PER_SECOND
+            if time.monotonic() > since + self._deadline + copying_seconds or self._are_written_back(own, hits):
+                return True
             self._awaited_hits = hits
+        self._waiting_since[request] = since
         self._awaited_pages += own
         return False
 
@@ -113,6 +116,11 @@ class WriteBacks:
         if self.backed.by_page:
             free = self.backed.on(free_pages.coldest_first(self._pool))
             self.backed.write_back(reversed(dict.fromkeys([*free, *reversed(self.backed.by_slot.values())])))
+
+    def _are_written_back(self, own_pages: int, hits: Collection[bytes]) -> bool:
+        needed = own_pages + self._running_pages({}, ORDER_STEPS + 1, self._page_tokens)
+        pages = [page.block_id for page in islice(self._evicted_next(hits), needed)]
+        return self.backed.by_page.keys().isdisjoint(pages) and (len(pages) == needed or not self._held.borrowed_pages)
 
     def _order_coldest(self, scheduled: Mapping[str, int]) -> None:
         # Until a load has ended, its blocks take room at the node, too. After that, further write-backs evict nothing.
