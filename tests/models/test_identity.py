@@ -93,7 +93,8 @@ class Identity(Situations, Fleet):
 
     def test_what_cannot_be_identified_is_counted_and_not_shared(self):
         reread = LoRARequest("support", 1, str(self.model("lora_a")), load_inplace=True)
-        unplugged = {"prepare": lambda: os.environ.update(VLLM_PLUGINS="")}
+        # Without AVX-512, no kernel takes weights of bfloat16, and weft can read them without its plugin.
+        unplugged = {"prepare": lambda: os.environ.update(VLLM_PLUGINS=""), "dtype": "float32"}
         for reason, settings, lora in (("weights", unplugged, None), ("adapter", {"enable_lora": True}, reread)):
             with self.subTest(reason=reason):
                 counted = self.counter(f'weft_node_unidentified_requests_total{{reason="{reason}"}}')
