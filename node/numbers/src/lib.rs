@@ -1,0 +1,106 @@
+//! Finds NaN and infinity among the numbers of a KV block. One such number spoils every response that attends to it.
+//!
+//! # Absent on purpose
+//! - which bytes of a block are numbers of which type: only the connector knows.
+
+use std::ops::Range;
+use std::str::FromStr;
+
+/// A type of floating-point numbers, by the bits that make one of them NaN or infinite. Numbers are little-endian.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NumberType {
+    bytes: usize,
+    mask: u32,
+    pattern: u32,
+}
+
+/// A name that is not that of a [`NumberType`].
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("'{0}' is not a type of numbers: expected PyTorch's name of one, such as bfloat16 or float8_e4m3fn")]
+pub struct UnknownType(String);
+
+impl FromStr for NumberType {
+    type Err = UnknownType;
+
+    fn from_str(name: &str) -> Result<Self, UnknownType> {
+        let (bytes, mask, pattern) = match name {
+            "float32" => (4, 0x7f80_0000, 0x7f80_0000),
+            "bfloat16" => (2, 0x7f80, 0x7f80),
+            "float16" => (2, 0x7c00, 0x7c00),
+            "float8_e5m2" => (1, 0x7c, 0x7c),
+            "float8_e4m3fn" => (1, 0x7f, 0x7f),
+            "float8_e4m3fnuz" | "float8_e5m2fnuz" => (1, 0xff, 0x80),
+            _ => return Err(UnknownType(name.to_owned())),
+        };
+        Ok(Self { bytes, mask, pattern })
+    }
+}
+
+impl NumberType {
+    /// Whether all whole numbers in these bytes are finite.
+    #[must_use]
+    pub fn are_finite(self, bytes: &[u8]) -> bool {
+        let Self { mask, pattern, .. } = self;
+        match self.bytes {
+            1 => none(bytes, |[byte]| byte & mask as u8 == pattern as u8),
+            2 => none(bytes, |number| u16::from_le_bytes(number) & mask as u16 == pattern as u16),
+            _ => none(bytes, |number| u32::from_le_bytes(number) & mask == pattern),
+        }
+    }
+}
+
+/// Does not end early, so that the compiler uses vector instructions.
+fn none<const BYTES: usize>(bytes: &[u8], is_bad: impl Fn([u8; BYTES]) -> bool) -> bool {
+    let (numbers, _) = bytes.as_chunks::<BYTES>();
+    !numbers.iter().fold(false, |found, number| found | is_bad(*number))
+}
+
+/// Where the slots of a store have numbers. Slots take the layouts in turn.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Numbers(pub Vec<Vec<(Range<usize>, NumberType)>>);
+
+impl Numbers {
+    /// Whether the slot at this position of a store has only finite numbers. Ranges beyond its end count as finite.
+    #[must_use]
+    pub fn are_finite(&self, position: usize, slot: &[u8]) -> bool {
+        let Some(layout) = position.checked_rem(self.0.len()) else { return true };
+        self.0[layout].iter().all(|(range, kind)| slot.get(range.clone()).is_none_or(|bytes| kind.are_finite(bytes)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kind(name: &str) -> NumberType {
+        name.parse().unwrap()
+    }
+
+    #[test]
+    fn each_bfloat16_is_judged_like_the_float32_that_it_begins() {
+        for bits in 0..=u16::MAX {
+            let wide = f32::from_bits(u32::from(bits) << 16);
+            assert_eq!(kind("bfloat16").are_finite(&bits.to_le_bytes()), wide.is_finite(), "{bits:x}");
+            assert_eq!(kind("float32").are_finite(&wide.to_le_bytes()), wide.is_finite(), "{bits:x}");
+        }
+    }
+
+    #[test]
+    fn types_of_one_byte_have_their_own_patterns() {
+        let bad = |name| (0..=u8::MAX).filter(|byte| !kind(name).are_finite(&[*byte])).collect::<Vec<_>>();
+        assert_eq!(bad("float8_e4m3fn"), [0x7f, 0xff]);
+        assert_eq!(bad("float8_e4m3fnuz"), [0x80]);
+        assert_eq!(bad("float8_e5m2"), [0x7c, 0x7d, 0x7e, 0x7f, 0xfc, 0xfd, 0xfe, 0xff]);
+    }
+
+    #[test]
+    fn one_number_is_found_anywhere_in_the_ranges_of_its_slot() {
+        let numbers = Numbers(vec![vec![(0..500, kind("float16"))], vec![(500..1000, kind("float16"))]]);
+        for at in (0..1000).step_by(2) {
+            let mut slot = [0x3c; 1000];
+            slot[at + 1] = 0x7c;
+            assert_eq!([2, 3].map(|position| numbers.are_finite(position, &slot)), [at >= 500, at < 500]);
+        }
+        assert!(Numbers::default().are_finite(0, &[0xff; 8]));
+    }
+}
