@@ -5,10 +5,11 @@
 //! ```text
 //!   every block in host memory ─► which does no other node hold? (metadata) ─► leased, requested, the rest ─► Giver ─► peers
 //! ```
-//! Blocks in the disk tier stay there, where the next start finds them; if they are in host memory too, they are handed
-//! over last. Whatever fails here (metadata cannot be reached, peers are full or hang) uses up its part of the budget,
+//! Leased blocks come first, also from the disk tier. Its other blocks stay there, where the next start finds them; if
+//! they are in host memory too, they are handed over last. Whatever fails here (metadata cannot be reached, peers are full or hang) uses up its part of the budget,
 //! and blocks that were not handed over have to be computed again.
 
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
@@ -18,7 +19,9 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
 use weft_metadata_client::{MetadataClient, MetadataError};
 use weft_transport::{Peer, Publisher, Refusal, RefusalCode};
-use weft_types::{BlockHash, ByteSize, ContractId, NodeId, NodeSpec, Roster, control_message, methods};
+use weft_types::{
+    BlockHash, ByteSize, Contract, ContractId, NodeId, NodeSpec, Owner, Roster, control_message, methods,
+};
 
 use crate::config::DrainConfig;
 use crate::handover::{Budget, Giver, HandoverBatch};
@@ -50,7 +53,7 @@ pub struct DrainRequest {
 pub struct DrainProgress {
     /// What the node is doing.
     pub phase: DrainPhase,
-    /// Blocks in host memory when it began.
+    /// Blocks in host memory when it began, and leased ones on disk.
     pub held: u64,
     /// Of those, blocks that no other node held.
     pub last_copies: u64,
@@ -168,22 +171,13 @@ impl Drainer {
 
     /// `until` is the deadline for metadata to answer which blocks would be lost.
     async fn give(&self, budget: &mut Budget, until: Instant) -> Result<(), MetadataError> {
-        let arenas = self.tiers.arenas.all();
         self.progress.send_modify(|progress| progress.held = self.tiers.host_blocks());
         let roster = self.metadata.roster(self.answer_within(until)).await?;
-        // Counts the blocks of all arenas first, since handing over may use up all of the time.
-        let mut batches = Vec::with_capacity(arenas.len());
-        for arena in arenas {
-            let contract = arena.contract().id();
-            let blocks = self.last_copies(&arena, until).await?;
-            self.progress.send_modify(|progress| progress.last_copies += blocks.len() as u64);
-            let owners = arena.tier().owners(&blocks);
-            batches.push(HandoverBatch {
-                contract,
-                block_bytes: arena.region().geometry().block_bytes,
-                blocks,
-                owners,
-            });
+        // Counts the blocks of all batches first, since handing over may use up all of the time.
+        let mut batches = self.candidates(&roster);
+        for batch in &mut batches {
+            batch.blocks = self.last_copies(&batch.blocks, until).await?;
+            self.progress.send_modify(|progress| progress.last_copies += batch.blocks.len() as u64);
         }
         let count = |blocks| self.progress.send_modify(|progress| progress.handed_over += blocks);
         for batch in batches {
@@ -192,21 +186,58 @@ impl Drainer {
         Ok(())
     }
 
-    /// Blocks of an arena that no other node holds, most valuable first.
-    async fn last_copies(&self, arena: &weft_store::Arena, until: Instant) -> Result<Vec<BlockHash>, MetadataError> {
-        let mut candidates = arena.tier().on_devices();
-        candidates.extend(arena.tier().by_worth());
-        candidates.sort_by_key(|candidate| (!candidate.leased, !candidate.used));
-        if let Some(disk) = self.tiers.disk_tier() {
-            // The sort is stable: within both groups, blocks stay ordered by value.
-            candidates.sort_by_cached_key(|candidate| disk.contains(&candidate.block));
+    /// What is worth handing over, most valuable first.
+    fn candidates(&self, roster: &Roster) -> Vec<HandoverBatch> {
+        let (mut leased, mut others) = (Vec::new(), Vec::new());
+        let disk = self.tiers.disk_tier();
+        for arena in self.tiers.arenas.all() {
+            let mut candidates = arena.tier().on_devices();
+            candidates.extend(arena.tier().by_worth());
+            // The sort is stable: within each group, blocks stay ordered by value.
+            let is_on_disk = |block: &BlockHash| disk.as_ref().is_some_and(|disk| disk.contains(block));
+            candidates.sort_by_cached_key(|candidate| (is_on_disk(&candidate.block), !candidate.used));
+            for (batches, is_leased) in [(&mut leased, true), (&mut others, false)] {
+                let blocks: Vec<_> =
+                    candidates.iter().filter(|one| one.leased == is_leased).map(|one| one.block).collect();
+                let owners = arena.tier().owners(&blocks);
+                batches.push(batch_of(arena.contract(), blocks, owners));
+            }
         }
+        let in_memory: HashSet<_> = leased.iter().flat_map(|batch| &batch.blocks).copied().collect();
+        let mut on_disk = self.tiers.disk.as_ref().map(|disk| disk.leased_blocks()).unwrap_or_default();
+        on_disk.retain(|(block, ..)| !in_memory.contains(block));
+        self.progress.send_modify(|progress| progress.held += on_disk.len() as u64);
+        // A peer only takes blocks of a contract that it has an arena for.
+        let arenas = self.tiers.arenas.all();
+        for contract in roster.contracts.iter().chain(arenas.iter().map(|arena| arena.contract())) {
+            let id = contract.id().checksum();
+            let owned: Vec<_> =
+                on_disk.extract_if(.., |(_, of, _)| *of == id).map(|(block, _, owner)| (block, owner)).collect();
+            leased.push(batch_of(
+                contract,
+                owned.iter().map(|(block, _)| *block).collect(),
+                owned.into_iter().collect(),
+            ));
+        }
+        if !on_disk.is_empty() {
+            self.progress.send_modify(|progress| progress.last_copies += on_disk.len() as u64);
+            tracing::warn!(
+                blocks = on_disk.len(),
+                "pinned blocks stay on this node's disk: no engine serves their model"
+            );
+        }
+        leased.extend(others);
+        leased
+    }
+
+    /// Those of these blocks that no other node holds.
+    async fn last_copies(&self, blocks: &[BlockHash], until: Instant) -> Result<Vec<BlockHash>, MetadataError> {
         let mut last = Vec::new();
         // A large node sends hundreds of requests, and each has a timeout of its own.
-        for some in candidates.chunks(MetadataClient::LAST_COPIES_MAX) {
-            let keys: Vec<_> = some.iter().map(|candidate| candidate.block.index_key()).collect();
+        for some in blocks.chunks(MetadataClient::LAST_COPIES_MAX) {
+            let keys: Vec<_> = some.iter().map(BlockHash::index_key).collect();
             let positions = self.metadata.last_copies(&self.node, &keys, self.answer_within(until)).await?;
-            last.extend(positions.into_iter().filter_map(|at| some.get(at as usize)).map(|candidate| candidate.block));
+            last.extend(positions.into_iter().filter_map(|at| some.get(at as usize)));
         }
         Ok(last)
     }
@@ -218,6 +249,10 @@ impl Drainer {
     fn enter(&self, phase: DrainPhase) {
         self.progress.send_modify(|progress| progress.phase = phase);
     }
+}
+
+fn batch_of(contract: &Contract, blocks: Vec<BlockHash>, owners: HashMap<BlockHash, Owner>) -> HandoverBatch {
+    HandoverBatch { contract: contract.id(), block_bytes: contract.block_bytes(), blocks, owners }
 }
 
 /// Whether a node has an engine of this contract.

@@ -79,6 +79,7 @@ pub(super) struct FoundOnDisk {
 pub(super) struct Record {
     pub(super) block: BlockHash,
     pub(super) contract: Checksum,
+    pub(super) owner: Owner,
     /// Whether lookups find the block in this record.
     pub(super) is_found: bool,
     pub(super) turn: Turn,
@@ -427,6 +428,7 @@ impl Index {
         let record = |(turn, entry): (Turn, &Entry)| Record {
             block: entry.block,
             contract: self.contracts.0[usize::from(entry.contract)],
+            owner: self.owners.0[usize::from(entry.owner)],
             is_found: entry.live,
             turn,
         };

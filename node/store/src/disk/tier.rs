@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use weft_types::{BlockHash, ByteSize, Checksum, NodeId, Tier};
+use weft_types::{BlockHash, ByteSize, Checksum, NodeId, Owner, Tier};
 
 use super::compression::{Compression, Speeds};
 use super::device::Device;
@@ -471,7 +471,7 @@ impl DiskTier {
         let buried: HashMap<BlockHash, Turn> = segments.iter().flat_map(tombstones).collect();
         for segment in segments {
             let mut index = self.index();
-            for Record { block, contract, is_found, turn } in index.records(segment) {
+            for Record { block, contract, is_found, turn, .. } in index.records(segment) {
                 if !asked(&block, contract) {
                     continue;
                 }
@@ -539,6 +539,19 @@ impl DiskTier {
                 each(&record.block, record.contract);
             }
         }
+    }
+
+    /// The blocks that have one of these keys, with their contracts and owners.
+    #[must_use]
+    pub fn among(&self, keys: &LeasedKeys) -> Vec<(BlockHash, Checksum, Owner)> {
+        let mut found = Vec::new();
+        let segments = if keys.is_empty() { Vec::new() } else { self.index.lock().written() };
+        for segment in segments {
+            let mut records = self.index.lock().records(segment);
+            records.retain(|record| record.is_found && keys.contains(&record.block.index_key()));
+            found.extend(records.iter().map(|record| (record.block, record.contract, record.owner)));
+        }
+        found
     }
 
     /// Whether the tier has had a block of this contract since it was opened.
