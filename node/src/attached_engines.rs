@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use weft_types::{Contract, EndpointId};
+use weft_attach::Identity;
+use weft_types::{Checksum, Contract, EndpointId, EndpointSpec};
 
 use crate::identities::{EngineIdentity, Identities};
+use crate::notices::EngineStart;
 use crate::report::DeviceHeld;
 
 /// Bytes of settings in an answer to operators: 2 MiB, half of a message, and enough for a hundred engines. Further
@@ -26,7 +28,9 @@ pub(crate) struct AttachedEngines {
 
 #[derive(Debug)]
 struct Entry {
-    endpoint: EndpointId,
+    start: Arc<EngineStart>,
+    /// See [`crate::healing::Judgement::dispute_of`].
+    dispute: Option<String>,
     contract: Contract,
     /// The revision that it is listed with.
     revision: String,
@@ -40,13 +44,14 @@ impl AttachedEngines {
     /// Adds an engine that was admitted.
     pub(crate) fn insert(
         &self,
-        endpoint: &EndpointId,
+        spec: &EndpointSpec,
         session: u64,
         contract: &Contract,
         device: &Arc<Mutex<DeviceHeld>>,
     ) {
         let entry = Entry {
-            endpoint: endpoint.clone(),
+            start: Arc::new(EngineStart { endpoint: spec.id.clone(), incarnation: spec.incarnation }),
+            dispute: None,
             contract: contract.clone(),
             revision: contract.model_key.revision.clone(),
             settings: BTreeMap::new(),
@@ -88,9 +93,38 @@ impl AttachedEngines {
         self.mismatches.lock().insert(session, (endpoint, description)).is_none()
     }
 
-    /// Engines whose verification has failed, with what differed.
+    /// Records whether an engine disagrees with others.
+    pub(crate) fn set_dispute(&self, session: u64, dispute: Option<String>) {
+        if let Some(entry) = self.engines.lock().get_mut(&session) {
+            entry.dispute = dispute;
+        }
+    }
+
+    /// The latest engine with this name.
+    pub(crate) fn start_of(&self, endpoint: &EndpointId) -> Option<Arc<EngineStart>> {
+        let engines = self.engines.lock();
+        engines.values().rev().find(|entry| entry.start.endpoint == *endpoint).map(|entry| Arc::clone(&entry.start))
+    }
+
+    /// Engines that compute other KV than is stored, or than other engines do, with what differed.
     pub(crate) fn mismatches(&self) -> BTreeMap<EndpointId, String> {
-        self.mismatches.lock().values().cloned().collect()
+        let mut all: BTreeMap<_, _> = self.mismatches.lock().values().cloned().collect();
+        let engines = self.engines.lock();
+        all.extend(engines.values().filter_map(|entry| Some((entry.start.endpoint.clone(), entry.dispute.clone()?))));
+        all
+    }
+
+    /// For each engine that stores blocks: its name, its model, and a number that those have in common that share them.
+    pub(crate) fn caches(&self) -> Vec<(EndpointId, String, u32)> {
+        let mut caches = Vec::new();
+        for Entry { start, contract, revision, .. } in
+            self.engines.lock().values().filter(|entry| entry.block_bytes > 0)
+        {
+            let own = if revision == Identity::PRIVATE { start.endpoint.to_string() } else { String::new() };
+            let number = Checksum::of(format!("{} {revision} {own}", contract.id()).as_bytes()).get() as u32;
+            caches.push((start.endpoint.clone(), contract.model_key.model.clone(), number));
+        }
+        caches
     }
 
     /// The identities of the engines that store blocks.
@@ -99,12 +133,12 @@ impl AttachedEngines {
         let mut engines = Vec::new();
         let mut bytes = 0;
         for entry in self.engines.lock().values() {
-            if entry.block_bytes == 0 || off.contains_key(&entry.endpoint) {
+            if entry.block_bytes == 0 || off.contains_key(&entry.start.endpoint) {
                 continue;
             }
             bytes += weft_types::codec::encode(&entry.settings).len();
             engines.push(EngineIdentity {
-                endpoint: entry.endpoint.clone(),
+                endpoint: entry.start.endpoint.clone(),
                 contract: entry.contract.clone(),
                 revision: entry.revision.clone(),
                 settings: if bytes <= SETTINGS_BYTES_MAX { entry.settings.clone() } else { BTreeMap::new() },
@@ -128,7 +162,7 @@ impl AttachedEngines {
     /// Number of blocks that each engine reports to hold in device memory.
     pub(crate) fn devices(&self) -> BTreeMap<EndpointId, u64> {
         let engines = self.engines.lock();
-        engines.values().map(|entry| (entry.endpoint.clone(), entry.device.lock().len() as u64)).collect()
+        engines.values().map(|entry| (entry.start.endpoint.clone(), entry.device.lock().len() as u64)).collect()
     }
 
     /// State for the admin port.
@@ -136,7 +170,7 @@ impl AttachedEngines {
         let mut engines = Vec::new();
         for entry in self.engines.lock().values() {
             engines.push(json!({
-                "endpoint": entry.endpoint.to_string(),
+                "endpoint": entry.start.endpoint.to_string(),
                 "contract": entry.contract.id().to_string(),
                 "revision": entry.revision,
                 "device_blocks": entry.device.lock().len(),

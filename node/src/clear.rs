@@ -2,8 +2,8 @@
 //!
 //! The node drops the blocks, and reports that like any eviction, so that the directory follows. Blocks that a lease
 //! pins stay, unless the operator forces it. On disk, blocks are gone for good once their removal is recorded, and
-//! their bytes are overwritten later. In object storage, all packs that have any of the blocks are deleted. Blocks in
-//! the device memory of engines are not affected.
+//! their bytes are overwritten later. In object storage, they are erased from their packs. Blocks in the device memory of
+//! engines are not affected.
 //!
 //! A block may be moving from one tier to another meanwhile, and would be back after both were cleared. Hence this
 //! order:
@@ -16,17 +16,25 @@
 //! An engine that hangs while its node restarts may keep memory with such blocks, which the node has not seen. So once
 //! anything was cleared, no such memory is taken over. It might have been useful, but the case is rare.
 
+mod gate;
+mod missed;
+
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use weft_metadata_client::Follower;
+use weft_store::disk::DiskTier;
 use weft_store::{Arena, LeasedKeys};
-use weft_transport::{Peer, Refusal, RefusalCode};
-use weft_types::{BlockHash, Checksum, ContractId, control_message, methods};
+use weft_transport::{Refusal, RefusalCode};
+use weft_types::{BlockHash, Checksum, ContractId, IndexKey, Name, control_message, methods};
 
+pub(crate) use self::gate::DriveGate;
+pub(crate) use self::missed::Clears;
+pub use self::missed::{ClearForGood, ClearForGoodRequest};
 use crate::leases;
+use crate::notices::ClearScope;
 use crate::tiers::Tiers;
 
 /// Longest wait until the node knows of the leases that the operator knows of: a watch delivers them within
@@ -37,18 +45,9 @@ const LEASES_WITHIN: Duration = Duration::from_secs(5);
 /// seconds of writes, and less than operators wait.
 const SETTLED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Why a restart may bring blocks back, for operators: the disk is too slow.
-const TOO_SLOW: &str = "the blocks are dropped, but this is not completely recorded on the node's disk yet, so some \
-                        would return after a restart: run the command again, which waits for the rest";
-
-/// Why a restart may bring blocks back, for operators: a drive is not open.
-const NOT_OPEN: &str = "the blocks are dropped, except for those on a drive of this node that is still being opened or \
-                        has failed: they would return after a restart. Run the command again once the drive is in use, \
-                        or empty its folder before the next start";
-
 // Procedures 60 to 79 are the node's.
 methods! {
-    /// Drops blocks. For operators.
+    /// Drops blocks. For operators of releases up to 48ee7d3d.
     pub Clear = 60, "clear": ClearRequest => ClearResponse;
 }
 
@@ -77,42 +76,115 @@ pub struct ClearResponse {
 
 control_message!(ClearRequest, ClearResponse);
 
+impl ClearRequest {
+    /// What it names, at all nodes.
+    pub(crate) fn scope(&self) -> ClearScope {
+        let blocks = self.blocks.as_ref().map(|blocks| blocks.iter().map(BlockHash::index_key).collect());
+        ClearScope { nodes: Vec::new(), contracts: self.contracts.clone(), blocks, pins: self.pins }
+    }
+}
+
+/// The blocks to drop. The default is all.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Selection {
+    contracts: Vec<Checksum>,
+    wanted: Option<Arc<HashSet<IndexKey>>>,
+    pinned: Arc<LeasedKeys>,
+}
+
+impl Selection {
+    pub(crate) fn of(scope: &ClearScope, pinned: LeasedKeys) -> Self {
+        Self {
+            contracts: scope.contracts.iter().map(|contract| contract.checksum()).collect(),
+            wanted: scope.blocks.as_ref().map(|blocks| Arc::new(blocks.iter().copied().collect())),
+            pinned: Arc::new(pinned),
+        }
+    }
+
+    /// Drops them from a drive. Returns how many went, and how many are pinned.
+    pub(crate) fn drop_from(&self, drive: &DiskTier) -> (u64, u64) {
+        let is_asked = |block: &BlockHash, contract| self.has_contract(contract) && self.has_block(block);
+        let cleared = drive.clear(is_asked, |block| self.is_pinned(block));
+        (cleared.removed, cleared.kept)
+    }
+
+    fn has_contract(&self, contract: Checksum) -> bool {
+        self.contracts.is_empty() || self.contracts.contains(&contract)
+    }
+
+    fn has_block(&self, block: &BlockHash) -> bool {
+        self.wanted.as_ref().is_none_or(|wanted| wanted.contains(&block.index_key()))
+    }
+
+    fn is_pinned(&self, block: &BlockHash) -> bool {
+        self.pinned.contains(&block.index_key())
+    }
+}
+
+/// Why a restart may bring blocks back from disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Unsettled {
+    #[error(
+        "the blocks are dropped, but this is not completely recorded on the node's disk yet, so some would return after \
+         a restart: run the command again, which waits for the rest"
+    )]
+    TooSlow,
+    #[error(
+        "the blocks are dropped, except for those on a drive of this node that is still being opened or has failed: \
+         they would return after a restart. Run the command again once the drive is in use, or empty its folder before \
+         the next start"
+    )]
+    NotOpen,
+}
+
+impl From<Unsettled> for Refusal {
+    fn from(unsettled: Unsettled) -> Self {
+        Self::new(RefusalCode::Overloaded, unsettled.to_string())
+    }
+}
+
 /// Outcome in the node's own tiers.
 #[derive(Debug)]
 pub(crate) struct Dropped {
     pub(crate) response: ClearResponse,
-    /// Why a restart may bring blocks back from disk; `None` if it does not.
-    pub(crate) unsettled: Option<&'static str>,
+    pub(crate) unsettled: Option<Unsettled>,
     /// Packs in object storage that have any of the requested blocks, even pinned ones: those stay in memory and on
     /// disk.
     packs: Vec<Arc<str>>,
 }
 
-/// Drops the requested blocks. `followed` knows which are pinned.
+/// Answers [`Clear`]. `followed` knows which blocks are pinned.
 pub(crate) async fn clear(
     tiers: Tiers,
     followed: Follower,
-    peer: Peer,
+    by: Name,
     request: ClearRequest,
 ) -> Result<ClearResponse, Refusal> {
-    let pinned = match request.pins {
-        Some(as_of) => pinned(&followed, as_of).await?,
-        None => LeasedKeys::new(),
-    };
-    let force = request.pins.is_none();
-    let objects = tiers.objects.clone();
-    let learned = match &objects {
+    let selection = Selection::of(&request.scope(), pinned(Some(&followed), request.pins).await?);
+    match clear_all_tiers(&tiers, &by, selection).await? {
+        (_, Some(unsettled)) => Err(unsettled.into()),
+        (response, None) => Ok(response),
+    }
+}
+
+async fn clear_all_tiers(
+    tiers: &Tiers,
+    by: &Name,
+    selection: Selection,
+) -> Result<(ClearResponse, Option<Unsettled>), Refusal> {
+    let learned = match &tiers.objects {
         Some(objects) => objects.learn().await,
         None => Ok(()),
     };
-    let clearing = tokio::task::spawn_blocking(move || drop_blocks(&tiers, &pinned, &request, SETTLED_WITHIN));
+    let (own, wanted) = (tiers.clone(), selection.wanted.clone());
+    let clearing = tokio::task::spawn_blocking(move || drop_blocks(&own, &selection, SETTLED_WITHIN));
     let Dropped { response, unsettled, packs } = clearing
         .await
         .map_err(|error| Refusal::new(RefusalCode::Failed, format!("clearing was interrupted: {error}")))?;
     let ClearResponse { removed, leased, held } = response;
-    tracing::info!(by = %peer.name, force, removed, leased, held, unsettled, packs = packs.len(), "cleared");
-    let deleted = match &objects {
-        Some(objects) => objects.clear(packs).await,
+    tracing::info!(%by, removed, leased, held, ?unsettled, packs = packs.len(), "cleared");
+    let deleted = match &tiers.objects {
+        Some(objects) => objects.clear(packs, wanted.as_deref()).await,
         None => Ok(()),
     };
     learned.and(deleted).map_err(|error| {
@@ -122,14 +194,12 @@ pub(crate) async fn clear(
         );
         Refusal::new(RefusalCode::Failed, message)
     })?;
-    match unsettled {
-        Some(reason) => Err(Refusal::new(RefusalCode::Overloaded, reason)),
-        None => Ok(response),
-    }
+    Ok((response, unsettled))
 }
 
-/// Blocks that must not be dropped.
-async fn pinned(followed: &Follower, as_of: u64) -> Result<LeasedKeys, Refusal> {
+/// Blocks that must not be dropped: see [`ClearRequest::pins`].
+async fn pinned(followed: Option<&Follower>, as_of: Option<u64>) -> Result<LeasedKeys, Refusal> {
+    let Some((followed, as_of)) = followed.zip(as_of) else { return Ok(LeasedKeys::new()) };
     if tokio::time::timeout(LEASES_WITHIN, followed.reached(as_of)).await.is_err() {
         let message = format!(
             "this node's list of pinned blocks is too old (log index {:?}, {as_of} required): try again once it can \
@@ -141,48 +211,57 @@ async fn pinned(followed: &Follower, as_of: u64) -> Result<LeasedKeys, Refusal> 
     Ok(leases::keys(&followed.accounts()))
 }
 
-/// Drops the requested blocks, and waits no longer than `within` for the disk.
-pub(crate) fn drop_blocks(tiers: &Tiers, pinned: &LeasedKeys, request: &ClearRequest, within: Duration) -> Dropped {
+/// Drops the selected blocks, and waits no longer than `within` for the disk.
+pub(crate) fn drop_blocks(tiers: &Tiers, selection: &Selection, within: Duration) -> Dropped {
     let until = Instant::now() + within;
-    let contracts: Vec<_> = request.contracts.iter().map(|contract| contract.checksum()).collect();
-    let wanted: Option<HashSet<_>> =
-        request.blocks.as_ref().map(|blocks| blocks.iter().map(BlockHash::index_key).collect());
-    let is_asked = |contract: Checksum| contracts.is_empty() || contracts.contains(&contract);
-    let is_wanted = |block: &BlockHash| wanted.as_ref().is_none_or(|wanted| wanted.contains(&block.index_key()));
-    let mut leased = 0;
-    let mut keep = |block: &BlockHash| {
-        let is_leased = pinned.contains(&block.index_key());
-        leased += u64::from(is_leased);
-        is_leased
-    };
-
     let descent = tiers.arenas.descent.try_write_until(until);
     let is_alone = descent.is_some();
     if !is_alone {
         tracing::warn!("the disk tier did not finish in time: blocks that it is writing may remain");
     }
     let taking = tiers.objects.as_ref().map(|objects| objects.taking.lock());
-    let packs = tiers.objects.as_ref().map(|objects| objects.hide(&contracts, wanted.as_ref())).unwrap_or_default();
+    let packs = tiers.objects.as_ref().map(|objects| objects.hide(&selection.contracts, selection.wanted.as_ref()));
     let tier = tiers.disk_tier();
-    let mut removed = 0;
-    for tier in tier.iter().flat_map(|drives| drives.each()) {
-        removed += tier.clear(|block, contract| is_asked(contract) && is_wanted(block), &mut keep).removed;
+    let (mut removed, mut leased) = (0, 0);
+    for drive in tier.iter().flat_map(|drives| drives.each()) {
+        let (gone, kept) = selection.drop_from(drive);
+        removed += gone;
+        leased += kept;
     }
+    let mut keep = |block: &BlockHash| {
+        let is_leased = selection.is_pinned(block);
+        leased += u64::from(is_leased);
+        is_leased
+    };
     let arenas = tiers.arenas.begin_clear();
-    for arena in arenas.iter().filter(|arena| is_asked(arena.contract().id().checksum())) {
-        removed += arena.clear(|block| !is_wanted(block) || keep(block)).removed;
+    for arena in arenas.iter().filter(|arena| selection.has_contract(arena.contract().id().checksum())) {
+        removed += arena.clear(|block| !selection.has_block(block) || keep(block)).removed;
     }
     drop((taking, descent));
 
     let left = until.saturating_duration_since(Instant::now());
     let unsettled = match (&tiers.disk, &tier) {
-        (Some(disk), Some(tier)) if !disk.settled(tier, left) || !is_alone => Some(TOO_SLOW),
-        (Some(disk), Some(tier)) => (tier.each().len() < disk.drives().len()).then_some(NOT_OPEN),
-        (Some(_), None) => Some(NOT_OPEN),
+        (Some(disk), Some(tier)) if !disk.settled(tier, left) || !is_alone => Some(Unsettled::TooSlow),
+        (Some(disk), Some(tier)) => (tier.each().len() < disk.drives().len()).then_some(Unsettled::NotOpen),
+        (Some(_), None) => Some(Unsettled::NotOpen),
         (None, _) => None,
     };
     let on_disk = tier.map_or(0, |tier| tier.held().blocks as u64);
-    Dropped { response: ClearResponse { removed, leased, held: tiers.host_blocks() + on_disk }, unsettled, packs }
+    let response = ClearResponse { removed, leased, held: tiers.host_blocks() + on_disk };
+    Dropped { response, unsettled, packs: packs.unwrap_or_default() }
+}
+
+/// As [`remove`], for a block of any contract.
+pub(crate) fn remove_anywhere(tiers: &Tiers, block: &BlockHash) {
+    for arena in tiers.arenas.all() {
+        remove(tiers, &arena, block);
+    }
+    remove_below(tiers, block);
+}
+
+fn remove_below(tiers: &Tiers, block: &BlockHash) -> bool {
+    let on_disk = tiers.disk_tier().is_some_and(|tier| tier.remove(block));
+    tiers.objects.as_ref().is_some_and(|objects| objects.remove(block)) || on_disk
 }
 
 /// Removes one block from every tier; `false` if it was in none. Starts with host memory, since a task that writes the
@@ -190,9 +269,8 @@ pub(crate) fn drop_blocks(tiers: &Tiers, pinned: &LeasedKeys, request: &ClearReq
 /// a lower tier before may have been written there meanwhile.
 pub(crate) fn remove(tiers: &Tiers, arena: &Arena, block: &BlockHash) -> bool {
     let in_memory = arena.tier().remove(block);
-    let on_disk = tiers.disk_tier().is_some_and(|tier| tier.remove(block));
-    let in_bucket = tiers.objects.as_ref().is_some_and(|objects| objects.remove(block));
-    arena.tier().remove(block) || in_memory || on_disk || in_bucket
+    let below = remove_below(tiers, block);
+    arena.tier().remove(block) || in_memory || below
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Metrics that are collected when Prometheus asks, from the state of the node.
 
 mod disk;
+mod disputes;
 mod failures;
 mod limits;
 mod object;
@@ -12,6 +13,7 @@ use weft_store::Held;
 use weft_types::{Tier, when_asked};
 
 pub(crate) use self::disk::DiskWork;
+pub(crate) use self::disputes::Disputes;
 pub(crate) use self::failures::Failures;
 pub(crate) use self::limits::LimitsReached;
 pub(crate) use self::object::ObjectHoldings;
@@ -29,7 +31,7 @@ const OTHER_TENANTS: &str = "(others)";
 when_asked! {
     /// What the node holds.
     pub(crate) struct Holdings(tiers: Tiers, engines: Arc<AttachedEngines>) {
-        /// Engines that have computed other KV than they could have loaded. The node's log and `weft status` say more.
+        /// Engines that compute other KV than is stored, unless others have confirmed that they are right. The node's log and `weft status` say more.
         mismatched: IntGauge("weft_node_mismatched_engines"),
         /// Blocks held, by tier; in device memory, as engines report it.
         blocks: IntGaugeVec("weft_node_blocks"; "tier"),

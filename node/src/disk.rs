@@ -45,7 +45,7 @@ use tokio::time::{sleep, timeout};
 use weft_service::log_limit::OnceAMinute;
 use weft_store::disk::{DiskHeld, DiskStats, DiskTier, DriveView};
 use weft_store::{Arena, LeasedKeys, TierChange};
-use weft_types::{BlockHash, ByteSize};
+use weft_types::{BlockHash, ByteSize, Checksum, Owner};
 
 use self::backlog::Backlog;
 pub(crate) use self::demote::Demotes;
@@ -56,7 +56,7 @@ pub(crate) use self::open_drives::OpenDrives;
 pub use self::record::DriveRecord;
 use self::save::Ending;
 pub use self::start::DiskFault;
-pub(crate) use self::start::{Owners, check, memory, start};
+pub(crate) use self::start::{Owners, Prepare, check, memory, start};
 pub(crate) use self::wakeup::Wakeup;
 use self::wear::Wear;
 use self::withdrawal::Withdrawal;
@@ -264,6 +264,12 @@ impl Disk {
             tier.set_leased(Arc::clone(&leased));
         }
         *current = leased;
+    }
+
+    /// The blocks that leases pin, with their contracts and owners.
+    pub(crate) fn leased_blocks(&self) -> Vec<(BlockHash, Checksum, Owner)> {
+        let leased = Arc::clone(&self.leased.lock());
+        self.drives.iter().filter_map(Drive::tier).flat_map(|tier| tier.among(&leased)).collect()
     }
 
     /// Saves the blocks of these arenas, in this order, when the node stops, which is about to happen and may take

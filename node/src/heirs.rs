@@ -6,12 +6,15 @@
 //!                                             └► claim: the bucket, the first node, all others ─► heir
 //! ```
 //!
+//! Blocks under a [`former`] digest are inherited by the same claims, on records of their own.
+//!
 //! # Invariants
 //! - each node, and the bucket, accepts one claim per contract, and stores it before it answers;
 //! - an identity becomes the heir only if all of them have accepted its claim;
 //! - without all answers, no new heir is named, and nothing is settled for good: the next engine asks again.
 
 mod file;
+mod former;
 mod peers;
 mod record;
 
@@ -25,7 +28,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
 use weft_attach::{Identify, Identity};
-use weft_types::{ContractId, EndpointId, NodeSpec};
+use weft_types::{ContractId, EndpointId, ModelKey, NodeSpec};
 
 use self::file::HeirFile;
 pub(crate) use self::peers::HeirPeers;
@@ -44,8 +47,17 @@ const OPENED_PAUSE: Duration = Duration::from_millis(20);
 /// A record, or why it is unknown.
 type Answer = Result<HeirRecord, String>;
 
-/// Whether an engine inherits. Its ranks share it, so that all get the same answer, even one that was given in doubt.
-pub(crate) type Decision = OnceCell<bool>;
+/// What an engine inherits. Its ranks share it, so that all get the same answer, even one that was given in doubt.
+pub(crate) type Decision = OnceCell<Inheritance>;
+
+/// With which revision an engine hashes its blocks, if not with its digest.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Inheritance {
+    /// With that of its contract.
+    pub(crate) is_heir: bool,
+    /// Else with this former digest.
+    pub(crate) digest: Option<String>,
+}
 
 /// An engine, its contract and its digest.
 type Claimant = (EndpointId, ContractId, String);
@@ -96,33 +108,47 @@ impl Heirs {
         Arc::new(Self { file: HeirFile::open(state_dir), contracts, tiers, peers, decisions: Mutex::default() })
     }
 
-    /// Whether an engine inherits. Its other ranks get the same answer while the [`Decision`] is kept.
+    /// What an engine with this model key inherits. Its other ranks get the same answer while the [`Decision`] is kept.
     pub(crate) async fn decide(
         &self,
         endpoint: &EndpointId,
-        contract: ContractId,
+        key: &ModelKey,
         request: &Identify,
-    ) -> (bool, Arc<Decision>) {
+    ) -> (Inheritance, Arc<Decision>) {
         let Identity { digest, may_inherit, .. } = &request.identity;
-        let claim = (*may_inherit && request.inherits != Some(false)).then_some(digest.as_str());
-        let has_inherited = claim.is_some() && request.inherits == Some(true);
+        let contract = former::record_of(key, &key.revision);
+        let may_claim = *may_inherit && request.inherits != Some(false);
+        let has_inherited = may_claim && request.inherits == Some(true);
         let decision = match may_inherit {
             true => self.decision((endpoint.clone(), contract, digest.clone())),
             false => Arc::default(),
         };
-        let inherits = decision.get_or_init(|| async {
-            match self.settle(contract, claim, has_inherited).await {
-                Ok(record) => claim.is_some() && record == HeirRecord::Heir(digest.clone()),
-                Err(error) if claim.is_some() && !has_inherited => {
-                    tracing::warn!(%endpoint, %contract, error,
-                        "cannot tell whether an engine inherits blocks of an earlier release: it does not until it is \
-                         restarted");
+        let in_doubt = |error: String| {
+            tracing::warn!(%endpoint, %contract, error,
+                "cannot tell whether an engine inherits blocks of an earlier release: it does not until it is restarted");
+        };
+        let decided = decision.get_or_init(|| async {
+            let inherited = match self.inherited_digest(key, request).await {
+                Ok(inherited) => inherited,
+                Err(error) => {
+                    in_doubt(error);
+                    return Inheritance::default();
+                }
+            };
+            let name = inherited.as_ref().unwrap_or(digest);
+            let is_heir = match self.settle(contract, may_claim.then_some(name), has_inherited).await {
+                Ok(record) => may_claim && record == HeirRecord::Heir(name.clone()),
+                Err(error) if may_claim && !has_inherited => {
+                    in_doubt(error);
                     false
                 }
                 Err(_) => has_inherited,
-            }
+            };
+            Inheritance { is_heir, digest: inherited }
         });
-        (*inherits.await && claim.is_some(), decision)
+        let Inheritance { is_heir, digest } = decided.await.clone();
+        let digest = if request.inherits.is_some() { former::in_use(request) } else { digest };
+        (Inheritance { is_heir: is_heir && may_claim, digest }, decision)
     }
 
     /// This node's record, after it has considered the claim in the request.
@@ -180,7 +206,7 @@ impl Heirs {
     }
 
     /// Reads the records of all nodes and of the bucket. Also returns the nodes.
-    async fn survey(&self, contract: ContractId, own: HeirRecord, until: Instant) -> (Vec<NodeSpec>, Tally) {
+    async fn read_records(&self, contract: ContractId, until: Instant) -> (Vec<NodeSpec>, Vec<Answer>) {
         let of_nodes = async {
             let Some(peers) = &self.peers else { return (Vec::new(), Vec::new()) };
             match peers.nodes(until).await {
@@ -193,7 +219,14 @@ impl Heirs {
         };
         let of_bucket = in_time(until, "the bucket", self.bucket_record(contract));
         let ((nodes, mut answers), of_bucket) = tokio::join!(of_nodes, of_bucket);
-        answers.extend([Ok(own), of_bucket]);
+        answers.push(of_bucket);
+        (nodes, answers)
+    }
+
+    /// What those records amount to, with this node's own and with what the bucket has.
+    async fn survey(&self, contract: ContractId, own: HeirRecord, until: Instant) -> (Vec<NodeSpec>, Tally) {
+        let (nodes, mut answers) = self.read_records(contract, until).await;
+        answers.push(Ok(own));
         // Only as a last resort, since it takes minutes to list a large bucket.
         if let Some(objects) = &self.tiers.objects
             && answers.iter().all(|answer| *answer == Ok(HeirRecord::Unused))
@@ -231,7 +264,7 @@ impl Heirs {
     /// Asks nodes at the same time. This one may be among them.
     async fn ask(&self, nodes: &[NodeSpec], request: &HeirRequest, until: Instant) -> Vec<Answer> {
         let answers = nodes.iter().map(|node| async move {
-            match self.peers.as_ref().filter(|peers| peers.me != node.id) {
+            match self.peers.as_ref().filter(|peers| peers.0.me != node.id) {
                 Some(peers) => peers.ask(node, request, until).await,
                 None => self.answer_by(request, until).await,
             }
@@ -241,15 +274,19 @@ impl Heirs {
 
     /// The stored record, together with this node's evidence of engines without an identity.
     async fn own_record(&self, contract: ContractId) -> Answer {
-        let is_used = self.contracts.is_used_without_identity(contract);
+        let is_used = self.contracts.is_used_without_identity(contract) || self.contracts.is_revised_to(contract);
         if let Some(record) = self.file.get(contract).await? {
             return Ok(record.merge(evidence(is_used)));
         }
-        let Some(disk) = self.tiers.disk.as_ref().filter(|_| !is_used) else { return Ok(evidence(is_used)) };
+        Ok(evidence(is_used || self.has_on_disk(contract).await?))
+    }
+
+    async fn has_on_disk(&self, contract: ContractId) -> Result<bool, String> {
+        let Some(disk) = &self.tiers.disk else { return Ok(false) };
         while disk.phase() == Phase::Opening {
             sleep(OPENED_PAUSE).await;
         }
-        Ok(evidence(disk.tier().is_some_and(|tier| tier.knows_contract(contract.checksum()))))
+        Ok(disk.tier().is_some_and(|tier| tier.knows_contract(contract.checksum())))
     }
 
     async fn bucket_record(&self, contract: ContractId) -> Answer {

@@ -8,6 +8,13 @@ use serde::{Deserialize, Serialize};
 use weft_attach::{Identity, one_line};
 use weft_types::{Contract, EndpointId, control_message, methods};
 
+/// The name of the checksum of the weights, and its value if they cannot be read (`connectors/weft_kv/revision.py`).
+const WEIGHTS: &str = "weights";
+const UNREAD: &str = "not readable";
+
+/// What an identity has besides settings.
+const NO_SETTINGS: [&str; 3] = [WEIGHTS, "cleared", "revision"];
+
 // Procedures 60 to 79 are the node's.
 methods! {
     /// Returns the identities and mismatches of the node's engines. For operators.
@@ -81,6 +88,36 @@ impl Identities {
         }
         differences
     }
+
+    /// Groups of models that could be one: their engines have equal weights and layouts, but no name in common.
+    #[must_use]
+    pub fn equal_models(&self) -> Vec<BTreeSet<String>> {
+        let mut by_weights = BTreeMap::<_, Vec<&EngineIdentity>>::new();
+        for engine in &self.engines {
+            if let Some(weights) = engine.settings.get(WEIGHTS).filter(|weights| *weights != UNREAD) {
+                by_weights.entry((weights, &engine.contract.model_key.layout)).or_default().push(engine);
+            }
+        }
+        let mut groups = Vec::new();
+        for engines in by_weights.values() {
+            let first = engines[0].model_names();
+            let others = engines.iter().filter(|engine| engine.model_names().is_disjoint(&first));
+            let models = others.chain(&engines[..1]).map(|engine| one_line(&engine.contract.model_key.model));
+            groups.push(models.collect::<BTreeSet<_>>());
+        }
+        groups.retain(|models| models.len() > 1);
+        groups
+    }
+}
+
+impl Difference {
+    /// The setting with which the second group counts as the first; `None` if they differ in what cannot be harmless.
+    #[must_use]
+    pub fn declaration(&self) -> Option<String> {
+        let is_setting = |name: &String| !name.starts_with("contract.") && !NO_SETTINGS.contains(&name.as_str());
+        let values: BTreeMap<_, _> = self.settings.iter().map(|(name, [value, _])| (name, value)).collect();
+        self.settings.keys().all(is_setting).then(|| format!(r#""harmless": {}"#, serde_json::json!(values)))
+    }
 }
 
 impl EngineIdentity {
@@ -153,6 +190,29 @@ mod tests {
         assert_eq!(differences(vec![private("a"), private("b")])[0]["settings"], json!({"weights": ["a", "b"]}));
         let found = differences(vec![private("a"), engine("b", "1", &[])]);
         assert_eq!(found[0]["settings"], json!({"revision": ["private", "1"]}));
+    }
+
+    #[test]
+    fn only_settings_can_be_declared_harmless() {
+        let declaration = |other| {
+            let engines = vec![engine("a", "1", &[("version", "0.31\"")]), engine("b", "2", other)];
+            Identities { engines, ..Identities::default() }.differences()[0].declaration()
+        };
+        let line = r#""harmless": {"new":null,"version":"0.31\""}"#;
+        assert_eq!(declaration(&[("version", "0.32"), ("new", "1")]).as_deref(), Some(line));
+        assert_eq!(declaration(&[("weights", "other")]), None);
+    }
+
+    #[test]
+    fn equal_weights_under_other_names_are_noticed() {
+        let named = |model: &str, weights| {
+            let mut engine = engine(model, "1", &[("weights", weights)]);
+            engine.contract.aliases = vec![model.to_owned()];
+            engine.contract.model_key.model = model.to_owned();
+            engine
+        };
+        let engines = vec![named("a", "1"), named("b", "1"), named("c", "2"), named("d", UNREAD), named("e", UNREAD)];
+        assert_eq!(json!(Identities { engines, ..Identities::default() }.equal_models()), json!([["a", "b"]]));
     }
 
     #[test]

@@ -121,6 +121,12 @@ impl KnownContracts {
         self.known.lock().iter().any(|entry| !entry.only_identified && entry.contract.id() == contract)
     }
 
+    /// Whether this is the id of a known contract with another revision, with which an engine has hashed its blocks.
+    pub(crate) fn is_revised_to(&self, revised: ContractId) -> bool {
+        let is_attached_with = self.known.lock().iter().any(|entry| entry.contract.id() == revised);
+        !is_attached_with && self.all().iter().any(|contract| contract.id() == revised)
+    }
+
     /// Records that an engine without an identity uses a known contract.
     pub(crate) fn use_without_identity(self: &Arc<Self>, contract: ContractId) {
         self.change(contract, |entry| entry.only_identified = false);

@@ -13,13 +13,14 @@
 //!                                 └────────────────── Events ◄── KV-cache events of engines: what their devices hold
 //!   operators ── QUIC ──► Inventory, Clear ─► Arenas, but for what leases pin ◄── followed from metadata
 //!                         Drain ─► Giver ── offers ─► peers, which fetch what they want
+//!   other nodes ── QUIC ──► Notices ─► Healing, Clears: wrong and cleared blocks stay away
 //! ```
 //!
 //! # Invariants
 //! - a block is served only if all 32 bytes of its hash match. If it came from a peer or from disk, its data was
 //!   verified against its writer's checksum before it could be found;
 //! - an engine waits for metadata only when it attaches for the first time, and then for two seconds at most. It
-//!   learns within four more whether its identity inherits;
+//!   learns within seconds whether its identity inherits;
 //! - blocks that a lease pins are not evicted, as long as leases pin no more than half of a contract's memory here;
 //! - a tenant that has used up its quota makes room for new blocks among its own;
 //! - whatever fails ends in a miss. It costs one deadline, and is then left alone for a while.
@@ -45,6 +46,7 @@ mod fixtures;
 mod folders;
 mod gather;
 mod handover;
+mod healing;
 mod heirs;
 mod hit;
 mod holds;
@@ -59,7 +61,9 @@ mod limits;
 mod metrics;
 mod network;
 mod node;
+mod notices;
 mod object;
+mod other_nodes;
 mod owner;
 mod quarantine;
 mod recall;
@@ -74,13 +78,14 @@ mod tiers;
 
 pub use at_rest::AtRestFault;
 pub use boot::BootError;
-pub use clear::{Clear, ClearRequest, ClearResponse};
+pub use clear::{Clear, ClearForGood, ClearForGoodRequest, ClearRequest, ClearResponse};
 pub use config::{AtRestConfig, Config, DiskConfig, DrainConfig, EngineConfig, ServesConfig};
 pub use disk::{DiskFault, DriveRecord};
 pub use drain::{Drain, DrainPhase, DrainProgress, DrainRequest};
 pub use events::EventsFault;
 pub use folders::{Folders, FoldersFault};
 pub use handover::{NotTaken, Offer, OfferRequest, OfferResponse};
+pub use healing::{AskFaults, AskWriter, Fault, Faults, WriterRequest, WriterResponse, Written};
 pub use heirs::{AskHeir, HeirRecord, HeirRequest};
 pub use holds::{Holds, HoldsRequest, HoldsResponse, Presence};
 pub use identities::{AskIdentities, Difference, EngineIdentity, Identities};
@@ -95,6 +100,7 @@ pub use known_contracts::{AskContracts, AskRevisions, ContractsRequest, Contract
 pub use limits::{AskShortfalls, Shortfall, Shortfalls};
 pub use network::{CheckRails, RailsRequest, RailsResponse};
 pub use node::{BindError, Node};
+pub use notices::{EngineStart, NoticeSet, ShareNotices, ShareRequest, ShareResponse};
 pub use object::{AskBucket, BucketRequest, BucketResponse, ObjectConfig, ObjectFault};
 pub use owner::{Cluster, OwnerFault};
 pub use recall::{Prepare, PrepareRequest, Prepared};

@@ -9,6 +9,7 @@ mod memory;
 mod operators;
 mod state;
 mod tiers;
+mod told;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -33,17 +34,19 @@ use weft_types::{Incarnation, NodeId};
 use self::cluster::Clustered;
 pub use self::error::BindError;
 use self::fabrics::Fabrics;
+use self::told::Told;
 use crate::arenas::balance;
 use crate::at_rest;
 use crate::attached_engines::AttachedEngines;
 use crate::boot::Boot;
-use crate::collectors::{Failures, Holdings, LimitsReached};
+use crate::clear::DriveGate;
+use crate::collectors::{Disputes, Failures, Holdings, LimitsReached};
 use crate::config::Config;
 use crate::descriptions::Descriptions;
 use crate::disk;
 use crate::events::{self, Events};
 use crate::fetch::{FetchTimeouts, Fetcher, Limits};
-use crate::heirs::Heirs;
+use crate::heirs::{HeirPeers, Heirs};
 use crate::known_contracts::KnownContracts;
 use crate::metrics::{Metrics, TurnoverHistogram};
 use crate::owner::{HostPlace, Owner};
@@ -138,7 +141,8 @@ impl Node {
             changed: &changed,
             tasks: &tasks,
         };
-        let tiers = tiers::start(&basis, indexes).await?;
+        let mut gate = DriveGate::default();
+        let tiers = tiers::start(&basis, indexes, &mut gate).await?;
         Holdings::register(tiers.clone(), Arc::clone(&engines), &telemetry.registry);
         Failures::register(tiers.clone(), metrics.clone(), &telemetry.registry);
         LimitsReached::register(tiers.clone(), &telemetry.registry);
@@ -153,11 +157,13 @@ impl Node {
         let joining = fabric.as_ref().filter(|_| !config.metadata.is_empty());
         let clustered = joining.map(|fabric| Clustered::join(&basis, &tiers, fabric, boot.incarnation));
         let fetcher = start_fetcher(&basis, &tiers, clustered.as_ref());
-        let peers = clustered.as_ref().map(|clustered| clustered.heir_peers(config.name.clone()));
+        let peers = clustered.as_ref().map(|clustered| HeirPeers(Arc::clone(&clustered.others)));
+        let told = Told::start(&basis, &tiers, clustered.as_ref(), gate);
+        Disputes::register(Arc::clone(&told.healing), Arc::clone(&engines), &telemetry.registry);
         let heirs = Heirs::open(&config.state_dir, Arc::clone(&contracts), tiers.clone(), peers);
         match (&clustered, &fabric) {
             (Some(clustered), _) => {
-                clustered.serve(&basis, &tiers, &fetcher, &engines, (&contracts, &heirs), &draining);
+                clustered.serve(&basis, &tiers, &fetcher, &engines, (&contracts, &heirs, &told), &draining);
             }
             (_, Some(fabric)) => fabric.control.serve(Routes::new()),
             _ => {}
@@ -179,6 +185,7 @@ impl Node {
             engines,
             contracts,
             heirs,
+            healing: told.healing,
             conversations: clustered.as_ref().map(|clustered| Arc::clone(&clustered.conversations)).unwrap_or_default(),
             refusals: Refusals::default(),
             events: followed,
@@ -188,7 +195,7 @@ impl Node {
         });
         let admin = Admin::bind(config.admin, telemetry, state::hooks(&shared)).await?;
         events::list(&shared, &config.engines);
-        tasks.tracker.spawn(accept(Arc::clone(&shared), listener, tasks.tracker.clone()));
+        tasks.tracker.spawn(accept(Arc::clone(&shared), listener, told.caught_up, tasks.tracker.clone()));
         starting.disarm();
         tracing::info!(node = %shared.node, socket = %config.socket.display(), admin = %admin.addr(), "node serves");
         Ok(Self { shared, socket: config.socket, admin, fabric, resp, clustered, tasks: tasks.tracker, _boot: boot })
@@ -320,8 +327,9 @@ async fn open_resp(
     Ok(Some(resp::open(resp, tiers, fetcher, accounts, patience, metrics, tasks).await?))
 }
 
-/// Serves each engine that connects, until the node drains.
-async fn accept(shared: Arc<Shared>, listener: UnixListener, tasks: TaskTracker) {
+/// Serves each engine that connects, from when the node has `caught_up` until it drains.
+async fn accept(shared: Arc<Shared>, listener: UnixListener, caught_up: CancellationToken, tasks: TaskTracker) {
+    shared.draining.run_until_cancelled(caught_up.cancelled()).await;
     let seats = Arc::new(Semaphore::new(SESSIONS_MAX));
     let backoff = AcceptBackoff::new("engines");
     let mut session = 0;

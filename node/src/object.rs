@@ -13,7 +13,7 @@
 //! # Invariants
 //! - a block is served only if the record read with it matches in all 32 bytes of the hash, the contract, the parts and
 //!   the page, and the data matches the checksum that its writer made;
-//! - a pack is written whole or not at all, and never modified;
+//! - a pack is written whole or not at all, and modified only to erase blocks;
 //! - no block stays pinned during a request to the store: blocks are copied before they are written, and the copies
 //!   that wait are bounded;
 //! - a store that fails or is slow costs a load its deadline, and is then not read for a while. A pack that cannot be
@@ -22,7 +22,7 @@
 //!   and so choose the same ones. The size is stored in the bucket too, so that one misconfigured node cannot delete on
 //!   its own. A node that finds the file system of a folder full deletes as many as make room for its pack;
 //! - cleared blocks do not come back with a pack that arrives late, such as from a put that was given up: a node
-//!   deletes every pack that was made before its last clear and that it discovers in the minutes afterwards.
+//!   deletes every pack that may have such blocks, and that it discovers in the minutes after a clear.
 //!
 //! # Absent on purpose
 //! - credentials: the store's client takes them from the provider's environment variables or from the host's identity,
@@ -32,11 +32,13 @@ mod bucket;
 mod config;
 mod deleted;
 mod environment;
+mod erase;
 mod failure;
 mod heir;
 mod listing;
 #[cfg(test)]
 mod mock;
+mod notices;
 mod pack;
 mod packs;
 mod read;

@@ -14,6 +14,7 @@ mod load;
 mod off;
 mod refusals;
 mod requests;
+mod verdicts;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,7 @@ use crate::conversations::Conversations;
 use crate::descriptions::Descriptions;
 use crate::events::Events;
 use crate::fetch::Fetcher;
+use crate::healing::Healing;
 use crate::heirs::Heirs;
 use crate::known_contracts::KnownContracts;
 use crate::metrics::Metrics;
@@ -70,6 +72,7 @@ pub(crate) struct Shared {
     pub(crate) engines: Arc<AttachedEngines>,
     pub(crate) contracts: Arc<KnownContracts>,
     pub(crate) heirs: Arc<Heirs>,
+    pub(crate) healing: Arc<Healing>,
     pub(crate) conversations: Arc<Conversations>,
     pub(crate) refusals: Refusals,
     pub(crate) events: Events,

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 /// Identity of a block: hash over (parent block hash, the block's tokens, extra keys, model key). Two blocks with equal
 /// tokens but different prefixes have different hashes. Made by [`crate::BlockHasher`].
@@ -48,6 +49,13 @@ impl BlockHash {
     pub fn name(&self) -> u64 {
         let (head, _) = self.0.split_first_chunk().expect("32 bytes begin with 8");
         u64::from_le_bytes(*head)
+    }
+
+    /// The hash that takes the place of this one once the block was found to be wrong. Later blocks are hashed on from
+    /// it, so that those which were computed from the wrong one are no longer found.
+    #[must_use]
+    pub fn detour(&self) -> Self {
+        Self(Sha256::new_with_prefix(self.0).chain_update("detour").finalize().into())
     }
 
     /// The key under which the prefix index stores the block.

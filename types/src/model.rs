@@ -173,6 +173,21 @@ impl BlockHasher {
         prefix.into_hashes()
     }
 
+    /// As [`Self::prefix`], with the [detour](BlockHash::detour) of each block that `is_wrong`. SGLang's connector makes
+    /// detours by other names, which are not known here.
+    #[must_use]
+    pub fn prefix_around(&self, tokens: &[u32], is_wrong: impl Fn(&BlockHash) -> bool) -> Vec<BlockHash> {
+        let mut prefix = self.growing_prefix();
+        for some in tokens.chunks(self.block_size.tokens()) {
+            prefix.extend(some);
+            while let Some(last) = prefix.hashes.last_mut().filter(|last| self.names.is_none() && is_wrong(last)) {
+                *last = last.detour();
+                prefix.message[..BlockHash::LEN].copy_from_slice(last.as_bytes());
+            }
+        }
+        prefix.into_hashes()
+    }
+
     /// An empty prefix, to hash a prompt incrementally.
     #[must_use]
     pub fn growing_prefix(&self) -> GrowingPrefix {

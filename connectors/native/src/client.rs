@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Handle, Runtime};
-use weft_node_client::{AttachConfig, LoadedBlock, LoadedPrefix, NodeClient, Profile};
+use weft_node_client::{AttachConfig, LoadedBlock, LoadedPrefix, NodeClient, Numbers, Profile};
 use weft_types::{BlockHash, Incarnation, Owner, TenantId};
 
 use crate::attachment::Attachment;
@@ -18,7 +18,9 @@ use crate::contract::Contract;
 use crate::hashes;
 use crate::identity::{self, Identity};
 use crate::lookup::{Lookup, PendingBlocks, copy_rows};
+use crate::numbers::NumberLayouts;
 use crate::pieces::Pieces;
+use crate::verdicts::Verdicts;
 
 /// Threads of a client, which read answers and wake callers. Bytes are copied by the callers' threads.
 const THREADS: usize = 2;
@@ -39,6 +41,7 @@ pub(crate) struct Client {
     block_bytes: usize,
     owner: Owner,
     is_writing_back: bool,
+    numbers: Arc<Numbers>,
 }
 
 /// The client's runtime. Callers share it until their answer has arrived: `block_on` panics when its runtime shuts
@@ -115,7 +118,7 @@ impl Client {
             .map_err(|error| PyRuntimeError::new_err(format!("cannot start the threads of the client: {error}")))?;
         let attachment = Arc::<Attachment>::default();
         if let Some(identity) = identity {
-            attachment.identity.identify(identity.inner.clone());
+            attachment.identity.identify_formerly(identity.inner.clone(), identity.former.clone());
         }
         runtime.spawn(Arc::clone(&attachment).establish(
             config,
@@ -129,6 +132,7 @@ impl Client {
             block_bytes,
             owner: tenant.as_ref().map(Owner::by_name).unwrap_or_default(),
             is_writing_back: false,
+            numbers: Arc::default(),
         })
     }
 
@@ -143,12 +147,18 @@ impl Client {
             block_bytes: self.block_bytes,
             owner,
             is_writing_back: self.is_writing_back,
+            numbers: Arc::clone(&self.numbers),
         }
     }
 
     /// The same client, whose stores are write-backs.
     fn writing_back(&self) -> Self {
         Self { is_writing_back: true, owner: self.owner, ..self.of([0; Owner::LEN]) }
+    }
+
+    /// The same client, whose stores end at the first block in which one of these numbers is NaN or infinite.
+    fn with_numbers(&self, layouts: &NumberLayouts) -> Self {
+        Self { numbers: Arc::clone(&layouts.0), ..self.of([0; Owner::LEN]) }
     }
 
     /// Whether the node's last answer to `lookup_usable` has asked the engine to back blocks.
@@ -329,7 +339,7 @@ impl Client {
 
     /// Reports that the engine has another identity from now on. Never waits.
     fn identify(&self, identity: &Identity) {
-        self.attachment.identity.identify(identity.inner.clone());
+        self.attachment.identity.identify_formerly(identity.inner.clone(), identity.former.clone());
     }
 
     /// Whether blocks are hashed with the contract's revision, instead of the digest of the last identity. `None` until
@@ -339,13 +349,38 @@ impl Client {
         self.attachment.identity.inherits()
     }
 
+    /// A former digest that stands for that of the last identity, once `inherits` is known.
+    #[getter]
+    fn inherited(&self) -> Option<String> {
+        self.attachment.identity.inherited()
+    }
+
+    /// The node's last verdicts; `None` if they have this number.
+    fn verdicts_after(&self, number: u64) -> Option<Verdicts> {
+        let (inner, last) = self.attachment.identity.verdicts();
+        (last != number).then_some(Verdicts { inner, number: last })
+    }
+
+    /// Reports that the engine has compared a block with what it computes, and what differed. Never waits.
+    #[pyo3(signature = (block, mismatch=None))]
+    fn report_check(&self, block: &[u8], mismatch: Option<&str>) -> PyResult<()> {
+        self.attachment.identity.report_check(hashes::one(block)?, mismatch);
+        Ok(())
+    }
+
+    /// Counts a comparison of so many tokens. Never waits.
+    #[pyo3(signature = (tokens, *, is_match))]
+    fn count_comparison(&self, tokens: u64, is_match: bool) {
+        self.attachment.identity.count_comparison(tokens, is_match);
+    }
+
     /// Counts a request that has bypassed weft. Never waits.
     fn count_unidentified(&self, reason: &str) -> PyResult<()> {
         self.attachment.identity.count_unidentified(identity::reason(reason)?);
         Ok(())
     }
 
-    /// Counts tokens that the engine has computed, and compared with what it could have loaded. Never waits.
+    /// As `count_comparison`, for connectors of release 48ee7d3d. With a `mismatch`, they have stopped using blocks.
     #[pyo3(signature = (tokens, mismatch=None))]
     fn count_verification(&self, tokens: u64, mismatch: Option<&str>) {
         self.attachment.identity.count_verification(tokens, mismatch);
@@ -372,7 +407,7 @@ impl Client {
     /// The client, if it has been attached and is not closed.
     pub(crate) fn if_ever_attached(&self) -> Option<AttachedClient> {
         let threads = self.threads.lock().clone()?;
-        let client = self.attachment.client()?.of(self.owner);
+        let client = self.attachment.client()?.of(self.owner).with_numbers(Arc::clone(&self.numbers));
         let client = if self.is_writing_back { client.writing_back() } else { client };
         Some(AttachedClient { client, handle: self.handle.clone(), _threads: threads })
     }

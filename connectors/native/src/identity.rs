@@ -10,17 +10,27 @@ use weft_node_client::UnidentifiedReason;
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) inner: weft_node_client::Identity,
+    pub(crate) former: Option<String>,
 }
 
 #[pymethods]
 impl Identity {
     #[new]
-    #[pyo3(signature = (digest, settings, *, may_inherit))]
-    fn new(digest: String, settings: &Bound<'_, PyMapping>, may_inherit: bool) -> PyResult<Self> {
+    #[pyo3(signature = (digest, settings, *, may_inherit, former=None))]
+    fn new(
+        digest: String,
+        settings: &Bound<'_, PyMapping>,
+        may_inherit: bool,
+        former: Option<String>,
+    ) -> PyResult<Self> {
         let settings: Vec<(String, String)> = settings.items()?.extract()?;
         let stated = weft_node_client::Identity { digest, settings: settings.into_iter().collect(), may_inherit };
         let inner = stated.checked().map_err(|error| PyValueError::new_err(error.to_string()))?;
-        Ok(Self { inner })
+        if let Some(former) = &former {
+            weft_node_client::Identity::check_digest(former)
+                .map_err(|error| PyValueError::new_err(error.to_string()))?;
+        }
+        Ok(Self { inner, former })
     }
 
     /// The digest.

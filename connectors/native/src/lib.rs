@@ -26,12 +26,14 @@ mod hasher;
 mod hashes;
 mod identity;
 mod lookup;
+mod numbers;
 mod off;
 mod page_copier;
 mod permit;
 mod pieces;
 mod tier_feed;
 mod values;
+mod verdicts;
 
 use pyo3::prelude::*;
 
@@ -55,6 +57,8 @@ mod _native {
     #[pymodule_export]
     use crate::lookup::Lookup;
     #[pymodule_export]
+    use crate::numbers::NumberLayouts;
+    #[pymodule_export]
     use crate::page_copier::PageCopier;
     #[pymodule_export]
     use crate::permit::Permit;
@@ -62,6 +66,8 @@ mod _native {
     use crate::tier_feed::TierFeed;
     #[pymodule_export]
     use crate::values::ValueClient;
+    #[pymodule_export]
+    use crate::verdicts::Verdicts;
 
     #[pymodule_export]
     use crate::off::report_off;

@@ -18,6 +18,10 @@ pub(crate) fn seeds() -> Vec<Seed> {
         message::<method::PutEndpoint>("endpoint", &PutEndpointRequest { endpoint: endpoint() }),
         message::<method::Report>("report", &ReportRequest { reports: vec![report()] }),
         message::<method::Lookup>("lookup", &LookupRequest { prefix: vec![key(1), key(2)] }),
+        message::<weft_node::ShareNotices>(
+            "notices",
+            &weft_node::ShareRequest { news: Default::default(), digest: Some(7) },
+        ),
         message::<method::Status>("status", &StatusRequest),
         message::<method::TransferLeader>("hand-over", &TransferLeaderRequest { to: None }),
     ]);

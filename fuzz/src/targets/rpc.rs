@@ -54,6 +54,16 @@ pub(super) fn check(input: (u8, &[u8])) {
         Backup::ID => both::<Backup>(bytes),
         weft_node::Prepare::ID => both::<weft_node::Prepare>(bytes),
         weft_node::Holds::ID => both::<weft_node::Holds>(bytes),
+        weft_node::ShareNotices::ID => {
+            both::<weft_node::ShareNotices>(bytes);
+            // Their form in files and buckets has a checksum, which a fuzzer does not guess.
+            let checksum = weft_types::Checksum::of(bytes).get().to_le_bytes();
+            drop(weft_node::NoticeSet::from_stored(&[b"WEFTNOT1", &checksum, bytes].concat()));
+            drop(weft_node::NoticeSet::from_stored(bytes));
+        }
+        weft_node::AskWriter::ID => both::<weft_node::AskWriter>(bytes),
+        weft_node::AskFaults::ID => both::<weft_node::AskFaults>(bytes),
+        weft_node::ClearForGood::ID => both::<weft_node::ClearForGood>(bytes),
         AskHeir::ID => both::<AskHeir>(bytes),
         AskIdentities::ID => both::<AskIdentities>(bytes),
         AskRevisions::ID => both::<AskRevisions>(bytes),

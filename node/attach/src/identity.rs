@@ -81,7 +81,9 @@ mod tests {
         let settings = (0..2 * SETTINGS_MAX).map(|number| (format!("{number}{long}"), long.clone())).collect();
         let identity = Identity { settings, ..identity("d") }.checked().unwrap();
         assert_eq!(identity.settings.len(), SETTINGS_MAX);
-        assert!(!ToNode::Identify(Identify { number: 1, identity, inherits: None }).frame(0).is_too_long());
+        assert!(
+            !ToNode::Identify(Identify { number: 1, identity, inherits: None, lineage: None }).frame(0).is_too_long()
+        );
     }
 
     #[test]

@@ -46,6 +46,7 @@ mod message;
 mod peer;
 mod region;
 mod socket;
+mod verdicts;
 
 pub use announcement::{AnnouncePrompt, AnnounceResponse};
 pub use backing::{Back, Recall, Withdraw};
@@ -59,10 +60,11 @@ pub use mapping::can_populate;
 pub use memory::{Memory, Span};
 pub use message::{
     AttachmentId, BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Committed, Counts, Detach, DeviceChanged, Draining,
-    Hello, Identified, Identify, Join, Kind, Load, LoadAfter, Loaded, LoadedAfter, LoadedSlot, LoadedUsable, Loading,
-    Mismatch, OLDEST, Off, Prefill, Profile, Refused, Release, Replace, Reserve, Reserved, ReservedBlock, Revise,
-    Serving, ServingQuery, SlotRef, Source, ToEngine, ToNode, Touch, UnidentifiedReason, VERSION, Welcome,
+    Hello, Identified, Identify, Join, Kind, Lineage, Load, LoadAfter, Loaded, LoadedAfter, LoadedSlot, LoadedUsable,
+    Loading, Mismatch, OLDEST, Off, Prefill, Profile, Refused, Release, Replace, Reserve, Reserved, ReservedBlock,
+    Revise, Serving, ServingQuery, SlotRef, Source, ToEngine, ToNode, Touch, UnidentifiedReason, VERSION, Welcome,
 };
 pub use peer::PeerProcess;
 pub use region::{BorrowError, Region, RegionError, SlotReader, SlotWriter};
 pub use socket::{SocketReader, SocketWriter, split};
+pub use verdicts::{Checked, Standing, Verdicts};

@@ -15,10 +15,10 @@
 //! | [`Describe`] | [`Described`] |
 //! | [`Release`], [`Touch`], [`DeviceChanged`], [`Replace`], [`Prefill`], [`Revise`], [`Counts`], [`Mismatch`] | none |
 //! | [`Identify`] | [`Identified`], without a call number |
-//! | [`AnnouncePrompt`], [`AnnounceResponse`], [`Profile`], [`Back`], [`Withdraw`] | none |
+//! | [`AnnouncePrompt`], [`AnnounceResponse`], [`Profile`], [`Back`], [`Withdraw`], [`Checked`] | none |
 //! | [`Off`] | [`ServingQuery`], which the engine may answer with [`Serving`] |
 //! | [`Detach`] | [`Detach`], then the node closes |
-//! | – | [`Draining`], [`Loading`] and [`Recall`], at any time |
+//! | – | [`Draining`], [`Loading`], [`Recall`] and [`Verdicts`], at any time |
 
 use std::collections::BTreeMap;
 
@@ -27,6 +27,7 @@ use weft_types::codec::{self, DecodeError};
 use weft_types::{BlockHash, Checksum, Contract, EndpointId, Incarnation, NodeId, Owner};
 
 use crate::backing::{Back, Recall, Withdraw};
+use crate::verdicts::{Checked, Verdicts};
 use crate::{AnnouncePrompt, AnnounceResponse, Describe, Described, Frame, Geometry, Identity, SlotIndex, hashes};
 
 /// Version of the engine socket's protocol. A release that adds a message, or appends a field to one
@@ -35,8 +36,8 @@ use crate::{AnnouncePrompt, AnnounceResponse, Describe, Described, Frame, Geomet
 ///
 /// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`], [`ServingQuery`] and [`Kind::LoadUsable`]; 4 adds
 /// [`Describe`], [`AnnouncePrompt`] and [`AnnounceResponse`]; 5 adds [`LoadAfter`]; 6 adds [`Profile`], [`Loading`]
-/// and the messages of [`Back`]ed blocks.
-pub const VERSION: u16 = 6;
+/// and the messages of [`Back`]ed blocks; 7 adds [`Lineage`], [`Checked`] and [`Verdicts`].
+pub const VERSION: u16 = 7;
 
 /// Oldest version that engines of this release can work with.
 pub const OLDEST: u16 = 1;
@@ -127,6 +128,10 @@ pub enum Kind {
     WriteBack = 38,
     /// The node wants backed blocks now.
     Recall = 39,
+    /// The engine has compared a block with what it computes.
+    Checked = 40,
+    /// Which blocks the engine has to avoid or to check.
+    Verdicts = 41,
 }
 
 /// ID of an attachment, composed of the daemon's boot counter and a count. It is never reused.
@@ -426,15 +431,30 @@ pub struct Identify {
     pub identity: Identity,
     /// The answer that the engine works with already, such as that of an earlier daemon.
     pub inherits: Option<bool>,
+    /// An engine that has this also gets [`Verdicts`].
+    #[serde(with = "codec::appended")]
+    pub lineage: Option<Lineage>,
+}
+
+/// Under which other digest an identity may have blocks.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Lineage {
+    /// The digest that the engine would have had with release 48ee7d3d.
+    pub former: Option<String>,
+    /// As in the answer that the engine works with already.
+    pub inherited: Option<String>,
 }
 
 /// Answer to [`Identify`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Identified {
     /// As in the request.
     pub number: u64,
     /// Whether the engine hashes its blocks with the revision of its contract, instead of its digest.
     pub inherits: bool,
+    /// A former digest that stands for the engine's own.
+    #[serde(with = "codec::appended")]
+    pub inherited: Option<String>,
 }
 
 /// What the engine has counted since its last such message, for the node's metrics.
@@ -448,6 +468,9 @@ pub struct Counts {
     pub mismatches: u64,
     /// Tokens that it has computed for both.
     pub verified_tokens: u64,
+    /// Blocks that it has not stored, since they have NaN or infinity.
+    #[serde(with = "codec::appended")]
+    pub non_finite_blocks: u64,
 }
 
 /// What could not be identified about a request. Numbers are wire identity.
@@ -467,7 +490,7 @@ pub enum UnidentifiedReason {
     StaleCache,
 }
 
-/// A verification has failed. It applies until the engine's next [`Identify`], and is reported to each new daemon.
+/// After a failed verification, the engine has stopped using blocks of its own accord. It applies until the engine's next [`Identify`], and is reported to each new daemon.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Mismatch {
     /// What differed, for operators.
@@ -554,6 +577,7 @@ messages! {
         Back: Back,
         Withdraw: Withdraw,
         WriteBack: Reserve,
+        Checked: Checked,
     }
 }
 
@@ -574,5 +598,6 @@ messages! {
         LoadedAfter: LoadedAfter,
         Loading: Loading,
         Recall: Recall,
+        Verdicts: Verdicts,
     }
 }

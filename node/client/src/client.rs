@@ -10,6 +10,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use weft_attach::{
     BLOCKS_PER_MESSAGE_MAX, Detach, Load, LoadAfter, LoadedAfter, Profile, Region, Reserve, ToEngine, ToNode,
 };
+use weft_numbers::Numbers;
 use weft_types::{BlockHash, Contract, EndpointId, Incarnation, Owner};
 
 use crate::link::{ClientState, Link, node_micros};
@@ -57,6 +58,7 @@ pub struct NodeClient {
     has_tails: bool,
     pub(crate) owner: Owner,
     is_writing_back: bool,
+    numbers: Arc<Numbers>,
     stop: CancellationToken,
     _stop_when_dropped: Arc<DropGuard>,
 }
@@ -105,6 +107,7 @@ impl NodeClient {
             has_tails,
             owner: Owner::NOBODY,
             is_writing_back: false,
+            numbers: Arc::default(),
             stop,
             _stop_when_dropped: guard,
         })
@@ -121,6 +124,12 @@ impl NodeClient {
     #[must_use]
     pub fn writing_back(&self) -> Self {
         Self { is_writing_back: true, ..self.clone() }
+    }
+
+    /// The same attachment, whose stores end at the first block in which one of these numbers is NaN or infinite.
+    #[must_use]
+    pub fn with_numbers(self, numbers: Arc<Numbers>) -> Self {
+        Self { numbers, ..self }
     }
 
     /// Tells this daemon and each later one what the engine is like. Never blocks.
@@ -233,10 +242,10 @@ impl NodeClient {
         match self.live() {
             // A node that drains still takes these, to hand them over.
             Some(link) if self.is_writing_back && link.takes_profile() => {
-                store::store(&link, &write_back, blocks, fill, self.deadline).await
+                store::store(&link, &write_back, blocks, fill, &self.numbers, self.deadline).await
             }
             Some(link) if !link.is_ending() => {
-                store::store(&link, &store::of(self.owner), blocks, fill, self.deadline).await
+                store::store(&link, &store::of(self.owner), blocks, fill, &self.numbers, self.deadline).await
             }
             _ => Stored { refused: blocks.len(), ..Stored::default() },
         }

@@ -43,4 +43,7 @@ pub use loaded::{LoadedBlock, LoadedPrefix};
 pub use off::report_off;
 pub use store::Stored;
 pub use tier_feed::{TierEvent, TierFeed};
-pub use weft_attach::{Description, Identity, Profile, Region, Serving, Source as LoadSource, UnidentifiedReason};
+pub use weft_attach::{
+    Description, Identity, Profile, Region, Serving, Source as LoadSource, Standing, UnidentifiedReason, Verdicts,
+};
+pub use weft_numbers::{NumberType, Numbers};

@@ -61,6 +61,8 @@ pub(crate) struct ClientState {
     pub(crate) revision: Mutex<Revision>,
     /// The engine's identity, which is reported to each new daemon.
     pub(crate) identity: Arc<IdentityReport>,
+    /// Whether a block with NaN or infinity was logged.
+    pub(crate) has_non_finite: AtomicBool,
     /// The memory that is shared with the daemon. A later daemon can take it over.
     pub(crate) memory: Mutex<Option<Arc<OwnedFd>>>,
 }
@@ -143,6 +145,16 @@ impl Link {
     /// Version of the socket's protocol that the node understands.
     pub(crate) fn version(&self) -> u16 {
         self.version
+    }
+
+    /// Counts a block that is not stored, since it has NaN or infinity.
+    pub(crate) fn count_non_finite(&self) {
+        if !self.state.has_non_finite.swap(true, Ordering::Relaxed) {
+            tracing::error!(
+                "the engine has computed NaN or infinity: such blocks are not stored, and only this one is logged"
+            );
+        }
+        self.state.identity.count_non_finite();
     }
 
     /// ID of the attachment, which no other link has.
@@ -337,6 +349,7 @@ impl Link {
         match message {
             ToEngine::Identified(answer) => self.state.identity.answer(answer),
             ToEngine::Recall(recall) => self.state.backing.recall(recall.blocks),
+            ToEngine::Verdicts(verdicts) => self.state.identity.set_verdicts(verdicts),
             ToEngine::Loading(_) => {}
             answer => {
                 let waiting = self.calls.lock().waiting.remove(&frame.call).ok_or_else(unexpected)?;

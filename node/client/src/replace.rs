@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_attach::{Load, Replace, ToEngine, ToNode};
+use weft_numbers::Numbers;
 use weft_types::{BlockHash, Checksum, Owner};
 
 use crate::link::Link;
@@ -30,8 +31,8 @@ pub(crate) async fn replace(
     let mut fill = |_: usize, slot: &mut [u8]| slot.copy_from_slice(content);
     loop {
         let makes_way = link.send(&ToNode::Replace(Replace { block: *block, checksum }));
-        let done =
-            store(link, &crate::store::of(owner), slice::from_ref(block), &mut Fill::Each(&mut fill), deadline).await;
+        let (request, blocks) = (crate::store::of(owner), slice::from_ref(block));
+        let done = store(link, &request, blocks, &mut Fill::Each(&mut fill), &Numbers::default(), deadline).await;
         if done.present == 0 {
             return done.stored == 1;
         }

@@ -1,4 +1,4 @@
-//! Storing: reserve → fill → checksum → commit, in batches.
+//! Storing: reserve → fill → look for NaN → checksum → commit, in batches.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use weft_attach::{
     BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Reserve, ReservedBlock, SlotRef, ToEngine, ToNode, Touch,
 };
+use weft_numbers::Numbers;
 use weft_types::{BlockHash, Checksum, Owner};
 
 use crate::link::{Link, granted};
@@ -29,7 +30,7 @@ pub struct Stored {
     pub stored: usize,
     /// Blocks that the node already had.
     pub present: usize,
-    /// Blocks that were refused (no space, no daemon).
+    /// Blocks that were refused (no space, no daemon, numbers that are not finite).
     pub refused: usize,
 }
 
@@ -81,6 +82,7 @@ pub(crate) async fn store(
     request: &SlotRequest<'_>,
     blocks: &[BlockHash],
     fill: &mut Fill<'_>,
+    numbers: &Numbers,
     deadline: Duration,
 ) -> Stored {
     let mut total = Stored::default();
@@ -90,7 +92,7 @@ pub(crate) async fn store(
     for start in (0..fits).step_by(step) {
         let batch = start..(start + step).min(fits);
         extend(link, batch.end, start, || &blocks[..start]);
-        let Some(done) = store_batch(link, request, blocks, batch, fill, deadline).await else { break };
+        let Some(done) = store_batch(link, request, blocks, batch, fill, numbers, deadline).await else { break };
         total.stored += done.stored;
         total.present += done.present;
         if done.refused > 0 {
@@ -133,6 +135,7 @@ async fn store_batch(
     blocks: &[BlockHash],
     batch: Range<usize>,
     fill: &mut Fill<'_>,
+    numbers: &Numbers,
     deadline: Duration,
 ) -> Option<Stored> {
     let mut done = Stored::default();
@@ -167,6 +170,11 @@ async fn store_batch(
     for (position, slot, mut writer) in writers {
         if let Fill::Each(fill) = fill {
             fill(position, &mut writer);
+        }
+        if !numbers.are_finite(position, &writer) {
+            link.count_non_finite();
+            done.refused += 1;
+            break;
         }
         // If other ranks write the block, too, the node computes its checksum.
         let checksum = if link.region().is_whole() { Checksum::of(&writer) } else { Checksum::from_u64(0) };

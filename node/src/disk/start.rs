@@ -39,11 +39,15 @@ const REWRITE_PERCENT: u32 = 25;
 /// Opens the folder. Blocks the thread.
 pub(super) type Open = Box<dyn FnOnce() -> Result<Arc<dyn Device>, DiskFault> + Send>;
 
+/// Gets the store of a drive before it is used. May block the thread.
+pub(crate) type Prepare = Box<dyn FnOnce(&DiskTier) + Send>;
+
 /// A drive that is still to be opened.
 pub(super) struct Folder {
     pub(super) path: PathBuf,
     pub(super) part: Part,
     pub(super) open: Open,
+    pub(super) prepare: Prepare,
     pub(super) options: DiskOptions,
 }
 
@@ -127,9 +131,9 @@ pub(crate) struct Owners {
 }
 
 /// Starts the tier's threads, which end with the node. The indexes of all drives together may take `index_memory`.
-/// `changed` is called whenever there is something to report.
+/// `changed` is called whenever there is something to report. `prepare` gets the folder of each drive.
 pub(crate) async fn start(
-    (config, state_dir): (&DiskConfig, &Path),
+    (config, state_dir, prepare): (&DiskConfig, &Path, &mut (dyn FnMut(&Path) -> Prepare + Send)),
     Owners { node, cluster, keys }: Owners,
     index_memory: u64,
     wakeup: Arc<Wakeup>,
@@ -163,7 +167,7 @@ pub(crate) async fn start(
             cluster.claim(&place).map_err(|fault| owner_fault(&place, fault))?;
             Ok(Arc::new(device) as Arc<dyn Device>)
         };
-        folders.push(Folder { path: path.clone(), part, open: Box::new(open), options });
+        folders.push(Folder { path: path.clone(), part, open: Box::new(open), prepare: prepare(path), options });
     }
     let wear = Wear::new(record.budget(), bytes_per_day(config, &found, &parts));
     let disk = run(config.size, wear, folders, wakeup, demotes, changed, tasks).await?;
@@ -284,7 +288,7 @@ fn read(disk: &Disk, drive: usize, queue: &reads::Queue, reader: usize) {
 
 /// Opens a drive and writes to it. An error of the folder is sent to `failed`, or logged if nobody waits for it any more.
 fn write(disk: &Disk, drive: usize, folder: Folder, demotes: &Demotes, failed: oneshot::Sender<DiskFault>) {
-    let Folder { path, open, options, .. } = folder;
+    let Folder { path, open, prepare, options, .. } = folder;
     let _in_logs = tracing::error_span!("drive", path = %path.display()).entered();
     let begun = Instant::now();
     let opened = open().and_then(|device| {
@@ -304,6 +308,7 @@ fn write(disk: &Disk, drive: usize, folder: Folder, demotes: &Demotes, failed: o
     let changed = Arc::clone(&disk.changed);
     match DiskTier::open(device, options, Box::new(move || changed())) {
         Ok((tier, writer)) => {
+            prepare(&tier);
             disk.open(drive, tier, begun.elapsed());
             Demoter { disk, drive, writer, demotes }.run();
         }

@@ -20,7 +20,7 @@ use weft_types::Owner;
 
 use super::*;
 use crate::arenas::{ArenaLease, Arenas};
-use crate::clear::{ClearRequest, ClearResponse, Dropped, drop_blocks};
+use crate::clear::{ClearResponse, Dropped, Selection, drop_blocks};
 use crate::fetch::{Fetcher, Limits};
 use crate::fixtures::{BLOCK_BYTES, LONG, bytes_of, contract, prefix, store};
 use crate::limits::shortfalls;
@@ -193,6 +193,7 @@ impl World {
                 path,
                 part: PART,
                 open,
+                prepare: Box::new(|_| {}),
                 options: start::options(size, "n1".parse().unwrap()),
             });
         }
@@ -268,8 +269,7 @@ impl World {
 
     fn clear_within(&self, within: Duration) -> impl FnOnce() -> Dropped + Send + 'static {
         let tiers = Tiers { arenas: Arc::clone(&self.arenas), disk: Some(Arc::clone(&self.disk)), objects: None };
-        let request = ClearRequest { contracts: vec![], blocks: None, pins: None };
-        move || drop_blocks(&tiers, &LeasedKeys::new(), &request, within)
+        move || drop_blocks(&tiers, &Selection::default(), within)
     }
 
     /// Ends all threads, whatever the device did.

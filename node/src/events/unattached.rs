@@ -58,11 +58,11 @@ impl Unattached {
                 ranks: 1,
                 contracts: vec![contract.clone()],
             };
+            shared.engines.insert(&spec, self.session, &contract, &device);
             let session = self.session;
             let held = Arc::clone(&device);
             let key = key.clone();
             reporter.attach(Attached { session, spec, device: held, key, verdict }).await;
-            shared.engines.insert(&self.endpoint, self.session, &contract, &device);
             let gone = async { connection.wait_for(|connected| !connected).await.is_ok() };
             let refusal = tokio::select! {
                 _ = gone => None,

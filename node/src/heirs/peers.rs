@@ -1,14 +1,15 @@
 //! Asks the nodes of the cluster for their records about an heir.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
-use weft_metadata_client::MetadataClient;
-use weft_transport::{CallError, Fabric, RefusalCode, Target};
-use weft_types::{ContractId, NodeId, NodeSpec, Role, control_message, methods};
+use weft_transport::{CallError, RefusalCode};
+use weft_types::{ContractId, NodeSpec, control_message, methods};
 
 use super::record::HeirRecord;
+use crate::other_nodes::OtherNodes;
 
 /// Interval for checking whether this node has joined the roster.
 const JOINED_PAUSE: Duration = Duration::from_millis(50);
@@ -32,19 +33,15 @@ control_message!(HeirRequest, HeirRecord);
 
 /// The cluster of this node.
 #[derive(Debug)]
-pub(crate) struct HeirPeers {
-    pub(crate) me: NodeId,
-    pub(crate) metadata: MetadataClient,
-    pub(crate) control: Fabric,
-}
+pub(crate) struct HeirPeers(pub(crate) Arc<OtherNodes>);
 
 impl HeirPeers {
     /// All nodes in the order of their names, once this one is among them: of two nodes that claim at the same time, at
     /// least one then asks the other.
     pub(super) async fn nodes(&self, until: Instant) -> Result<Vec<NodeSpec>, String> {
         while Instant::now() < until {
-            let roster = self.metadata.roster(until - Instant::now()).await.map_err(|error| error.to_string())?;
-            if roster.nodes.contains_key(&self.me) {
+            let roster = self.0.metadata.roster(until - Instant::now()).await.map_err(|error| error.to_string())?;
+            if roster.nodes.contains_key(&self.0.me) {
                 return Ok(roster.nodes.into_values().collect());
             }
             sleep(JOINED_PAUSE).await;
@@ -59,8 +56,7 @@ impl HeirPeers {
         request: &HeirRequest,
         until: Instant,
     ) -> Result<HeirRecord, String> {
-        let target = Target { addr: node.fabric, role: Role::Node, name: Some(node.id.name().clone()) };
-        match self.control.call::<AskHeir>(&target, request, until - Instant::now()).await {
+        match self.0.call::<AskHeir>(node, request, until - Instant::now()).await {
             Err(CallError::Refused { refusal, .. }) if refusal.code == RefusalCode::UnknownMethod => {
                 Ok(HeirRecord::Unclaimed)
             }

@@ -11,6 +11,8 @@ metrics! {
         verifications: Verifications,
         /// Tokens that engines computed, although they could have loaded them, to compare both.
         verified_tokens: IntCounter("weft_node_verified_tokens_total"),
+        /// Blocks with NaN or infinity that engines have computed, and not stored.
+        non_finite: IntCounter("weft_node_non_finite_blocks_total"),
     }
 }
 
@@ -64,5 +66,6 @@ impl IdentityMetrics {
         self.verifications.matches.inc_by(counts.matches);
         self.verifications.mismatches.inc_by(counts.mismatches);
         self.verified_tokens.inc_by(counts.verified_tokens);
+        self.non_finite.inc_by(counts.non_finite_blocks);
     }
 }

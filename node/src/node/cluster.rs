@@ -6,21 +6,23 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use weft_metadata_client::{Follower, FollowerMetrics, MetadataClient};
-use weft_transport::{Fabric, Routes};
-use weft_types::{Incarnation, NodeId};
+use weft_transport::Fabric;
+use weft_types::Incarnation;
 
 use super::Basis;
 use super::fabrics::{self, Fabrics};
 use super::operators::Answering;
+use super::told::Told;
 use crate::attached_engines::AttachedEngines;
 use crate::conversations::Conversations;
 use crate::directory::{Directory, MetadataDirectory};
 use crate::drain::Drainer;
 use crate::fetch::{Fetcher, PeerAccess};
 use crate::handover::{Giver, Prefetcher, Taker};
-use crate::heirs::{HeirPeers, Heirs};
+use crate::heirs::Heirs;
 use crate::known_contracts::KnownContracts;
 use crate::network::Network;
+use crate::other_nodes::OtherNodes;
 use crate::report::{Openings, Reporter, ReporterHandle, Sources, Terms};
 use crate::tiers::Tiers;
 use crate::{at_rest, leases, tenants};
@@ -37,7 +39,7 @@ pub(super) struct Clustered {
     pub(super) accounts: Follower,
     pub(super) conversations: Arc<Conversations>,
     directory: Arc<dyn Directory>,
-    metadata: MetadataClient,
+    pub(super) others: Arc<OtherNodes>,
     control: Fabric,
     bulk: Network,
 }
@@ -81,7 +83,7 @@ impl Clustered {
             accounts,
             conversations: Arc::default(),
             directory: Arc::new(MetadataDirectory::new(metadata.clone(), fabric.control.clone(), name.clone())),
-            metadata,
+            others: Arc::new(OtherNodes::new(name.clone(), metadata, fabric.control.clone())),
             control: fabric.control.clone(),
             bulk: fabric.bulk.clone(),
         }
@@ -93,11 +95,6 @@ impl Clustered {
         PeerAccess { bulk, directory: Arc::clone(&self.directory), gather: Arc::clone(&self.reporter.gather) }
     }
 
-    /// The nodes with which the node `me` agrees on heirs.
-    pub(super) fn heir_peers(&self, me: NodeId) -> HeirPeers {
-        HeirPeers { me, metadata: self.metadata.clone(), control: self.control.clone() }
-    }
-
     /// Serves peers, routers and operators.
     pub(super) fn serve(
         &self,
@@ -105,7 +102,7 @@ impl Clustered {
         tiers: &Tiers,
         fetcher: &Arc<Fetcher>,
         engines: &Arc<AttachedEngines>,
-        (contracts, heirs): (&Arc<KnownContracts>, &Arc<Heirs>),
+        (contracts, heirs, told): (&Arc<KnownContracts>, &Arc<Heirs>, &Told),
         draining: &CancellationToken,
     ) {
         let Basis { metrics, tasks, .. } = *basis;
@@ -127,7 +124,7 @@ impl Clustered {
             prefetcher,
             drainer: Arc::clone(&self.drainer),
         };
-        answering.serve(&self.control, self.bulk.routes(self.conversations.routes(Routes::new())));
+        answering.serve(&self.control, self.bulk.routes(self.conversations.routes(told.routes())));
     }
 
     /// Hands over the blocks that only this node has, and leaves the roster.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use weft_metadata_client::Follower;
-use weft_transport::{Fabric, Refusal, RefusalCode, Routes};
+use weft_transport::{Fabric, Peer, Refusal, RefusalCode, Routes};
 use weft_types::{AskFetchSpeed, AskStored, Keep, KeepRequest, Prefetch, Role};
 
 use crate::attached_engines::AttachedEngines;
@@ -58,7 +58,7 @@ impl Answering {
             async move { crate::recall::prepare(&arenas, request).await }
         };
         let cleared = tiers.clone();
-        let clear = move |peer, request| clear::clear(cleared.clone(), leases.clone(), peer, request);
+        let clear = move |peer: Peer, request| clear::clear(cleared.clone(), leases.clone(), peer.name, request);
         let inspected = tiers.clone();
         let objects = tiers.objects.clone();
         let limited = tiers.clone();

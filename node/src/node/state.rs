@@ -37,6 +37,7 @@ fn state(shared: &Shared) -> Value {
         ("engines", shared.engines.state()),
         ("differences", json!(shared.engines.identities().differences())),
         ("mismatches", json!(shared.engines.mismatches())),
+        ("faults", json!(shared.healing.faults().engines)),
         ("quarantined", json!(shared.quarantine.len())),
     ] {
         state[name] = value;

@@ -1,5 +1,6 @@
 //! Starts the tiers of a node.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -12,6 +13,7 @@ use super::indexes::Indexes;
 use super::{Basis, BindError};
 use crate::admission;
 use crate::arenas::{Arenas, scrub, tick};
+use crate::clear::DriveGate;
 use crate::collectors::{DiskWork, ObjectHoldings};
 use crate::config::Config;
 use crate::disk::{self, Demotes, Intake, Owners, Wakeup};
@@ -26,7 +28,7 @@ pub(super) fn for_engines(config: &Config) -> ByteSize {
 }
 
 /// Starts the tiers. A disk tier whose file system hangs is used once that answers.
-pub(super) async fn start(basis: &Basis<'_>, indexes: Indexes) -> Result<Tiers, BindError> {
+pub(super) async fn start(basis: &Basis<'_>, indexes: Indexes, gate: &mut DriveGate) -> Result<Tiers, BindError> {
     let Basis { config, keys, owner, telemetry, metrics, changed, tasks } = *basis;
     let wakeup = Arc::new(Wakeup::new(config.disk.as_ref().map_or(0, |disk| disk.path.len())));
     let arenas = make_arenas(config, changed, &wakeup);
@@ -53,8 +55,17 @@ pub(super) async fn start(basis: &Basis<'_>, indexes: Indexes) -> Result<Tiers, 
             let changed = Arc::clone(changed);
             let changed = Arc::new(move || changed.notify_one());
             let owners = Owners { node: config.name.clone(), cluster: owner.clone(), keys: keys.cloned() };
-            let disk =
-                disk::start((disk, &config.state_dir), owners, indexes.disk, wakeup, demotes, changed, tasks).await?;
+            let mut prepare = |folder: &Path| gate.hold(folder);
+            let disk = disk::start(
+                (disk, &config.state_dir, &mut prepare),
+                owners,
+                indexes.disk,
+                wakeup,
+                demotes,
+                changed,
+                tasks,
+            )
+            .await?;
             DiskWork::register(Arc::clone(&disk), &telemetry.registry);
             Some(disk)
         }

@@ -172,11 +172,21 @@ impl Objects {
             self.metrics.packs.refused.inc();
         }
         // A damaged pack is indexed without blocks, so that it is not read again and is deleted when it is the oldest.
-        let mut packs = self.packs.write();
-        let is_late = packs.is_late(&name, Instant::now());
-        packs.insert(&name, bytes, &entries.unwrap_or_default());
-        if is_late {
-            packs.hide(&name);
+        let mut entries = entries.unwrap_or_default();
+        let (is_late, late_blocks) = {
+            let mut packs = self.packs.write();
+            let is_late = packs.is_late(&name, Instant::now());
+            let late_blocks = packs.late_blocks(&name, &entries, Instant::now());
+            entries.retain(|entry| !late_blocks.contains(&entry.block.index_key()));
+            packs.insert(&name, bytes, &entries);
+            if is_late {
+                packs.hide(&name);
+            }
+            (is_late, late_blocks)
+        };
+        if !is_late && !late_blocks.is_empty() && self.clear(vec![Arc::clone(&name)], Some(&late_blocks)).await.is_err()
+        {
+            return Some(name);
         }
         is_late.then_some(name)
     }

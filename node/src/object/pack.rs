@@ -11,6 +11,7 @@
 //! Pages are sealed like those of the disk tier, with an id derived from the pack's name, so that an object copied to
 //! another name does not decode.
 
+use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -20,7 +21,7 @@ use weft_store::AtRestKeys;
 use weft_store::disk::format::{
     FooterEntry, Life, PAGE_BYTES, Page, RecordHeader, Space, StoreId, Trailer, footer_pages, pages,
 };
-use weft_types::{BlockHash, Checksum, Owner};
+use weft_types::{BlockHash, Checksum, IndexKey, Owner};
 
 /// Age at which a pack is written although it is not full: 10 s. A node that is killed loses no more than that.
 pub(super) const LINGER: Duration = Duration::from_secs(10);
@@ -34,6 +35,9 @@ const BLOCKS_MAX: usize = 256;
 
 /// Bytes at the end of a pack that are sure to contain its whole table.
 pub(super) const TAIL_BYTES: u64 = footer_pages(BLOCKS_MAX as u64) * PAGE_BYTES as u64;
+
+/// Its header, its data and its padding.
+const CHUNKS_OF_RECORD: usize = 3;
 
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
@@ -141,16 +145,48 @@ impl Pack {
         &self.entries
     }
 
+    /// Puts zeros in place of the records of these blocks. No block may be added afterwards.
+    pub(super) fn erase(&mut self, blocks: &HashSet<IndexKey>) {
+        let is_erased = |entry: &FooterEntry| blocks.contains(&entry.block.index_key());
+        for (entry, record) in self.entries.iter().zip(self.chunks.chunks_mut(CHUNKS_OF_RECORD)) {
+            for chunk in record.iter_mut().filter(|_| is_erased(entry)) {
+                *chunk = vec![0; chunk.len()].into();
+            }
+        }
+        self.entries.retain(|entry| !is_erased(entry));
+    }
+
     /// Seals the pack: returns its name, its bytes, and its table entries.
     pub(super) fn finish(mut self) -> (Arc<str>, Vec<Bytes>, Vec<FooterEntry>) {
-        let length = footer_pages(self.entries.len() as u64) * PAGE_BYTES as u64;
-        let mut footer = vec![0; usize::try_from(length).expect("a table is in memory")];
-        // A pack is written once.
-        let life = Life { segment: 0, generation: 0 };
-        Trailer::encode(id_of(&self.name), life, &self.entries, &mut footer);
-        self.chunks.push(footer.into());
+        self.chunks.push(footer(&self.name, &self.entries).into());
         (self.name, self.chunks, self.entries)
     }
+}
+
+fn footer(name: &str, entries: &[FooterEntry]) -> Vec<u8> {
+    let length = footer_pages(entries.len() as u64) * PAGE_BYTES as u64;
+    let mut footer = vec![0; usize::try_from(length).expect("a table is in memory")];
+    // Packs are not reused as segments are.
+    let life = Life { segment: 0, generation: 0 };
+    Trailer::encode(id_of(name), life, entries, &mut footer);
+    footer
+}
+
+/// A pack of the same length without these blocks; `None` if it is not intact, or has no others.
+pub(super) fn erased(name: &str, mut pack: Vec<u8>, blocks: &HashSet<IndexKey>) -> Option<Vec<u8>> {
+    let entries = table(name, pack.len() as u64, &pack)?;
+    let table_start = pack.len() - footer(name, &entries).len();
+    let (erased, kept): (Vec<_>, Vec<_>) =
+        entries.into_iter().partition(|entry| blocks.contains(&entry.block.index_key()));
+    for entry in erased {
+        let Range { start, end } = span(entry.page, entry.bytes);
+        pack.get_mut(usize::try_from(start).ok()?..usize::try_from(end).ok()?)?.fill(0);
+    }
+    let footer = footer(name, &kept);
+    let footer_start = pack.len() - footer.len();
+    pack[table_start..footer_start].fill(0);
+    pack[footer_start..].copy_from_slice(&footer);
+    (!kept.is_empty()).then_some(pack)
 }
 
 /// Table of a pack of `length` bytes whose last bytes are `tail`; `None` if this is not an intact pack.

@@ -5,7 +5,7 @@
 //! The index has a limit of memory. Beyond it, the blocks of the oldest packs are forgotten, but the packs are not deleted:
 //! other nodes may have more memory.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,9 @@ const BYTES_PER_PACK: u64 = 16 << 20;
 
 /// Failed puts that are remembered: the last 1,024. A pack that still arrives does so within minutes.
 const GIVEN_UP_MAX: usize = 1024;
+
+/// Clears of some blocks that are remembered: the last 16, of up to 2 MiB each. An older one counts as a clear of all.
+const ERASED_MAX: usize = 16;
 
 /// Time after a clear in which packs that were made before it may still be discovered: 5 minutes, the timeout of a
 /// listing, and longer than a put takes. After that, the time in a pack's name is not compared any more: it comes from
@@ -50,8 +53,10 @@ pub(super) struct Packs {
     unread: BTreeMap<Arc<str>, Unread>,
     /// The whole bucket has been listed once: packs that are still unknown arrived later.
     pub(super) complete: bool,
-    /// Time of the last clear, also in the form that pack names begin with.
+    /// Time of the last clear of whole contracts, also in the form that pack names begin with.
     cleared: Option<(Instant, String)>,
+    /// The same for the last clears of some blocks, with these.
+    erased: VecDeque<(Instant, String, Arc<HashSet<IndexKey>>)>,
     /// Packs that this node failed to write, as far as it knows. They may still arrive.
     given_up: BTreeSet<Arc<str>>,
 }
@@ -78,6 +83,10 @@ struct Pack {
 /// Most packs in a bucket of this size. Beyond that the oldest are deleted, as they are beyond the size.
 pub(super) fn packs_max(size: u64) -> usize {
     usize::try_from(PACKS_MAX.max(size / BYTES_PER_PACK)).unwrap_or(usize::MAX)
+}
+
+fn is_before(name: &str, time: &str) -> bool {
+    name.split('-').next() <= Some(time)
 }
 
 impl Packs {
@@ -139,15 +148,32 @@ impl Packs {
         due.filter_map(|(name, _)| Some((Arc::clone(name), self.packs.get(name)?.bytes))).collect()
     }
 
-    /// Records a clear at `now`, which is `name` in the form that pack names begin with. Before the first full listing,
-    /// late packs cannot be distinguished from old ones, so nothing is recorded.
-    pub(super) fn clear(&mut self, now: Instant, name: String) {
-        if self.complete {
-            self.cleared = Some((now, name));
-            for unread in self.unread.values_mut() {
-                unread.was_cleared = true;
-            }
+    /// Records a clear of these blocks, or of any, at `now`, which is `name` in the form that pack names begin with.
+    /// Before the first full listing, late packs cannot be distinguished from old ones, so nothing is recorded.
+    pub(super) fn clear(&mut self, now: Instant, name: String, blocks: Option<Arc<HashSet<IndexKey>>>) {
+        if !self.complete {
+            return;
         }
+        for unread in self.unread.values_mut() {
+            unread.was_cleared = true;
+        }
+        let Some(blocks) = blocks else {
+            self.cleared = Some((now, name));
+            return;
+        };
+        self.erased.retain(|(_, _, earlier)| *earlier != blocks);
+        self.erased.push_back((now, name, blocks));
+        if self.erased.len() > ERASED_MAX {
+            self.cleared = self.cleared.take().max(self.erased.pop_front().map(|(at, name, _)| (at, name)));
+        }
+    }
+
+    /// Those blocks of a pack that was not read yet which a recent clear has named after the pack was made.
+    pub(super) fn late_blocks(&self, name: &str, entries: &[FooterEntry], now: Instant) -> HashSet<IndexKey> {
+        let applies = |at: &Instant, cleared: &str| now.duration_since(*at) < LATE_FOR && is_before(name, cleared);
+        let recent: Vec<_> = self.erased.iter().filter(|(at, cleared, _)| applies(at, cleared)).collect();
+        let keys = entries.iter().map(|entry| entry.block.index_key());
+        keys.filter(|key| !self.has_read(name) && recent.iter().any(|(_, _, blocks)| blocks.contains(key))).collect()
     }
 
     /// Records that a put failed or timed out, although the pack may still arrive.
@@ -162,7 +188,7 @@ impl Packs {
     /// blocks that were cleared or removed in the meantime.
     pub(super) fn is_late(&self, name: &str, now: Instant) -> bool {
         let recent = self.cleared.as_ref().filter(|(at, _)| now.duration_since(*at) < LATE_FOR);
-        let was_cleared = recent.is_some_and(|(_, cleared)| name.split('-').next() <= Some(cleared.as_str()))
+        let was_cleared = recent.is_some_and(|(_, cleared)| is_before(name, cleared))
             || self.unread.get(name).is_some_and(|unread| unread.was_cleared);
         !self.has_read(name) && (was_cleared || self.given_up.contains(name))
     }
@@ -373,7 +399,7 @@ mod tests {
             assert_eq!(packs.due(now), [(Arc::clone(&name), 100)]);
         }
         packs.complete = true;
-        packs.clear(now, "5".to_owned());
+        packs.clear(now, "5".to_owned(), None);
         now += LATE_FOR;
         packs.put_off(&name, 100, now, pause);
         assert!(packs.is_late(&name, now), "its table was never read, so it may have cleared blocks");
@@ -386,10 +412,10 @@ mod tests {
         let mut packs = packs(&[("4-a", 1, &[1])]);
         let now = Instant::now();
         let late = |packs: &Packs, now| ["4-a", "4-b", "5-a", "6-a"].map(|name| packs.is_late(name, now));
-        packs.clear(now, "5".to_owned());
+        packs.clear(now, "5".to_owned(), None);
         assert_eq!(late(&packs, now), [false; 4], "before a full listing, any pack may be an old one");
         packs.complete = true;
-        packs.clear(now, "5".to_owned());
+        packs.clear(now, "5".to_owned(), None);
         assert_eq!(late(&packs, now), [false, true, true, false]);
         assert_eq!(late(&packs, now + LATE_FOR), [false; 4], "they may be new, from a node whose clock is behind");
     }

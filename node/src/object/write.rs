@@ -11,12 +11,11 @@ use tokio_util::sync::CancellationToken;
 use weft_store::disk::format::{FooterEntry, Space};
 use weft_store::disk::{Admission, Candidate, compress};
 use weft_store::{Arena, PinnedBlock};
-use weft_types::{BlockHash, Checksum, IndexKey};
+use weft_types::IndexKey;
 
 use super::Objects;
 use super::failure::{describe, is_full};
-use super::listing::in_time;
-use super::pack::{LINGER, PACK_BYTES, Pack, names_of};
+use super::pack::{LINGER, PACK_BYTES, Pack};
 use super::tables::BucketPlace;
 use crate::arenas::Arenas;
 use crate::disk::Disk;
@@ -34,10 +33,6 @@ const PUT_PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// Timeout for writing a pack once the node is stopping.
 const LAST_WITHIN: Duration = Duration::from_secs(5);
-
-/// Timeouts for listing the bucket and for deleting packs when an operator clears it: 5 s each, less than operators
-/// wait.
-const CLEAR_WITHIN: Duration = Duration::from_secs(5);
 
 /// Interval at which arenas are asked for the blocks that they offer.
 const COLLECT_EVERY: Duration = Duration::from_millis(100);
@@ -91,7 +86,19 @@ impl Batches {
         removed
     }
 
-    fn drop_all(&mut self) {
+    /// Keeps a block from being written; `false` if it did not wait.
+    pub(super) fn remove(&mut self, key: &IndexKey) -> bool {
+        self.waiting.remove(key).is_some()
+    }
+
+    /// Those of a pack's blocks that were removed or replaced since it took them.
+    fn removed(&self, pack: &Pack) -> HashSet<IndexKey> {
+        let keys = pack.entries().iter().map(|entry| entry.block.index_key());
+        keys.filter(|key| self.waiting.get(key) != Some(pack.name())).collect()
+    }
+
+    /// Keeps all blocks from being written.
+    pub(super) fn drop_all(&mut self) {
         self.drops += 1;
         for (pack, _) in std::mem::take(&mut self.packs) {
             self.done(pack.name(), pack.bytes(), pack.entries());
@@ -218,8 +225,10 @@ impl Objects {
 
     /// Writes a pack, and returns whether that succeeded. `drops` is the value of `Batches::drops` when the pack was
     /// taken.
-    async fn put(&self, pack: Pack, drops: u64, stop: &CancellationToken) -> bool {
+    async fn put(&self, mut pack: Pack, drops: u64, stop: &CancellationToken) -> bool {
         let taken = pack.bytes();
+        let removed = self.batches.lock().removed(&pack);
+        pack.erase(&removed);
         let (name, chunks, entries) = pack.finish();
         let payload: PutPayload = chunks.into_iter().collect();
         let path = self.path(&name);
@@ -235,7 +244,7 @@ impl Objects {
             },
             () = too_late => Err("it did not finish before the node had to stop".to_owned()),
         };
-        let dropped = {
+        let (dropped, removed) = {
             let mut batches = self.batches.lock();
             let removed = batches.done(&name, taken, &entries);
             let dropped = batches.drops != drops;
@@ -248,10 +257,10 @@ impl Objects {
                 packs.insert(&name, bytes, &entries);
             }
             // A listing of the bucket may have indexed the pack, with these blocks, before this.
-            for entry in removed {
+            for entry in &removed {
                 packs.forget(&entry.block.index_key(), &BucketPlace::of(&name, entry));
             }
-            dropped
+            (dropped, removed.iter().map(|entry| entry.block.index_key()).collect::<HashSet<_>>())
         };
         if let Err(error) = put {
             tracing::warn!(
@@ -264,10 +273,14 @@ impl Objects {
         }
         self.metrics.blocks.stored.inc_by(entries.len() as u64);
         self.metrics.bytes.stored.inc_by(bytes);
-        if dropped && let Err(error) = self.delete(&[name]).await {
-            tracing::warn!(error = %describe(&error),
+        if (dropped || !removed.is_empty())
+            && let Err(error) = self.clear(vec![name], Some(&removed).filter(|_| !dropped)).await
+        {
+            tracing::warn!(
+                error,
                 "cannot delete blocks from the object store that were cleared while they were being written: run `weft \
-                 clear` again");
+                 clear` again"
+            );
         }
         self.trim(false).await;
         true
@@ -308,43 +321,6 @@ impl Objects {
             pause *= 2;
         }
     }
-
-    /// Removes a block from the index of this node; `false` if it was not there. The pack itself does not change: other
-    /// nodes still find the block, and so does this one after a restart.
-    pub(crate) fn remove(&self, block: &BlockHash) -> bool {
-        let key = block.index_key();
-        // `batches` stays locked until both are checked: a pack that is written moves its blocks from one to the other.
-        let mut batches = self.batches.lock();
-        let waited = batches.waiting.remove(&key).is_some();
-        self.packs.write().remove_block(&key) || waited
-    }
-
-    /// Makes sure that this node knows every pack in the bucket. After the first full listing, it lists only recent
-    /// packs: listing a large bucket takes longer than operators wait.
-    pub(crate) async fn learn(&self) -> Result<(), String> {
-        let all = !self.packs.read().complete;
-        in_time(CLEAR_WITHIN, self.refresh(all)).await
-    }
-
-    /// Hides every pack of these contracts (all, if empty) that has one of the wanted blocks (any, if `None`), and
-    /// returns those packs for the caller to delete. Packs that wait are dropped. One that is being written is deleted
-    /// if it arrives.
-    pub(crate) fn hide(&self, contracts: &[Checksum], wanted: Option<&HashSet<IndexKey>>) -> Vec<Arc<str>> {
-        let mut batches = self.batches.lock();
-        batches.drop_all();
-        let mut packs = self.packs.write();
-        packs.clear(Instant::now(), names_of(Duration::ZERO));
-        let hidden = packs.with(contracts, wanted);
-        for name in &hidden {
-            packs.hide(name);
-        }
-        hidden
-    }
-
-    /// Deletes packs that [`Self::hide`] returned.
-    pub(crate) async fn clear(&self, hidden: Vec<Arc<str>>) -> Result<(), String> {
-        in_time(CLEAR_WITHIN, self.delete(&hidden)).await
-    }
 }
 
 #[cfg(test)]
@@ -357,7 +333,7 @@ mod tests {
     use weft_service::testing;
     use weft_store::disk::format::PAGE_BYTES;
     use weft_store::{AtRestKeys, MemoryBudget, ReservedSlot};
-    use weft_types::{ByteSize, Owner};
+    use weft_types::{BlockHash, ByteSize, Checksum, Owner};
 
     use super::*;
     use crate::AdmissionRule;
@@ -693,7 +669,7 @@ mod tests {
         objects.learn().await.unwrap();
         assert!(objects.put(late, 0, &stop).await);
         assert_eq!(objects.held().blocks, 0);
-        objects.clear(hidden).await.unwrap();
+        objects.clear(hidden, None).await.unwrap();
         assert_eq!(packs_in(&folder), 0);
     }
 
@@ -701,7 +677,7 @@ mod tests {
     async fn cleared_blocks_do_not_come_back_with_a_late_pack() {
         let (folder, objects) = bucket(1 << 20).await;
         let (name, chunks, _) = pack(&objects, 1).finish();
-        objects.clear(objects.hide(&[], None)).await.unwrap();
+        objects.clear(objects.hide(&[], None), None).await.unwrap();
         objects.store.put(&objects.path(&name), chunks.into_iter().collect()).await.unwrap();
         objects.refresh(false).await.unwrap();
         assert_eq!((packs_in(&folder), objects.held().blocks), (0, 0));

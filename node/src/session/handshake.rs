@@ -193,7 +193,7 @@ async fn let_in(
         }
     }
     for contract in &spec.contracts {
-        shared.engines.insert(&spec.id, id.0, contract, &device);
+        shared.engines.insert(spec, id.0, contract, &device);
         shared.contracts.add(contract);
     }
     let following = shared.events.follow(

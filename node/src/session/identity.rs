@@ -1,22 +1,26 @@
 //! The identity of an attached engine, and the revision that it is listed with as a result.
 
 use std::convert::Infallible;
-use std::sync::Once;
+use std::sync::{Arc, Once, OnceLock};
 
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use weft_attach::{Frame, Identified, Identify, InvalidDigest, Mismatch, ToEngine, one_line};
+use weft_attach::{Frame, Identified, Identify, Identity, InvalidDigest, Mismatch, ToEngine, one_line};
 use weft_types::{Contract, ContractId, EndpointId, ModelKey};
 
 use super::Shared;
+use super::verdicts::SessionVerdicts;
+use crate::heirs::Inheritance;
+use crate::notices::EngineStart;
 
 /// What one session has said about its engine.
 pub(super) struct SessionIdentity {
     session: u64,
     endpoint: EndpointId,
     contract: ContractId,
-    /// The revision of the contract, with which an heir hashes.
-    inherited: String,
+    /// That of the contract, with whose revision an heir hashes.
+    attached: ModelKey,
+    start: OnceLock<Arc<EngineStart>>,
     /// Whether this is a further rank of an engine, which is not listed, and need not have an identity.
     pub(super) is_further_rank: bool,
     /// The model key of what the engine stores now.
@@ -34,7 +38,8 @@ impl SessionIdentity {
             session,
             endpoint,
             contract: contract.id(),
-            inherited: contract.model_key.revision.clone(),
+            attached: contract.model_key.clone(),
+            start: OnceLock::new(),
             is_further_rank,
             key: watch::Sender::new(contract.model_key.clone()),
             introduced: CancellationToken::new(),
@@ -46,38 +51,64 @@ impl SessionIdentity {
     /// Takes a new identity, which [`Self::answer`] then answers.
     pub(super) fn identify(&self, shared: &Shared, mut request: Identify) -> Result<(), InvalidDigest> {
         request.identity = request.identity.checked()?;
+        let inherited = request.lineage.as_ref().and_then(|lineage| lineage.inherited.as_deref());
+        inherited.map(Identity::check_digest).transpose()?;
         shared.engines.identify(self.session, std::mem::take(&mut request.identity.settings));
         if let Some(inherits) = request.inherits {
-            self.revise(shared, if inherits { &self.inherited } else { &request.identity.digest });
+            self.revise(
+                shared,
+                if inherits { &self.attached.revision } else { inherited.unwrap_or(&request.identity.digest) },
+            );
         }
         self.last.send_replace(Some(request));
         Ok(())
     }
 
-    /// Answers the last identity whenever it changes. Runs beside the other requests, which do not wait for it.
+    /// Answers the last identity whenever it changes, and sends the verdicts. Runs beside the other requests, which do
+    /// not wait for it.
     pub(super) async fn answer(&self, shared: &Shared, answers: &mpsc::Sender<Frame>) -> Infallible {
         let mut last = self.last.subscribe();
+        let mut verdicts = SessionVerdicts::new(shared, self.session, answers);
         let mut _decision = None;
         loop {
             let request = last.borrow_and_update().clone();
+            let follows = request.as_ref().is_some_and(|request| request.lineage.is_some()) && !self.is_further_rank;
+            let start = self.start(shared).filter(|_| follows);
             if let Some(request) = request {
-                let (inherits, decision) = shared.heirs.decide(&self.endpoint, self.contract, &request).await;
+                verdicts.update(start).await;
+                let (Inheritance { is_heir, digest: inherited }, decision) =
+                    shared.heirs.decide(&self.endpoint, &self.attached, &request).await;
                 _decision = Some(decision);
                 if last.has_changed().unwrap_or(false) {
                     continue;
                 }
                 let digest = &request.identity.digest;
-                tracing::info!(endpoint = %self.endpoint, contract = %self.contract, digest, inherits, "engine identified");
-                if request.inherits != Some(inherits) {
-                    self.revise(shared, if inherits { &self.inherited } else { digest });
+                tracing::info!(endpoint = %self.endpoint, contract = %self.contract, digest, inherits = is_heir, inherited,
+                    "engine identified");
+                if request.inherits != Some(is_heir) {
+                    self.revise(
+                        shared,
+                        if is_heir { &self.attached.revision } else { inherited.as_ref().unwrap_or(digest) },
+                    );
                 }
-                let answer = ToEngine::Identified(Identified { number: request.number, inherits });
+                let inherited = inherited.filter(|_| request.lineage.is_some());
+                let answer = ToEngine::Identified(Identified { number: request.number, inherits: is_heir, inherited });
                 // This fails only if the connection is closed.
                 drop(answers.send(answer.frame(0)).await);
             }
             // Never fails: `self` has the sender.
-            _ = last.changed().await;
+            tokio::select! {
+                _ = last.changed() => {}
+                never = verdicts.follow(start) => match never {},
+            }
         }
+    }
+
+    /// The engine of this session; `None` for a rank whose engine is not attached here.
+    pub(super) fn start(&self, shared: &Shared) -> Option<&Arc<EngineStart>> {
+        self.start
+            .get()
+            .or_else(|| shared.engines.start_of(&self.endpoint).map(|start| self.start.get_or_init(|| start)))
     }
 
     /// Notes that the engine loads or stores. If it has stated no identity by then, it has none.
@@ -108,7 +139,7 @@ impl SessionIdentity {
         if shared.engines.insert_mismatch(self.session, self.endpoint.clone(), mismatch.clone()) {
             tracing::error!(endpoint = %self.endpoint, model = self.key.borrow().model, mismatch,
                 "cached blocks differ from what an engine computes, and it has stopped using them: find the cause, \
-                 clear the model with `weft clear`, and restart the engine");
+                 and restart the engine");
         }
     }
 }

@@ -173,6 +173,10 @@ impl Engine {
                     self.identity.note_mismatch(shared, &mismatch);
                     None
                 }
+                ToNode::Checked(checked) => {
+                    self.identity.start(shared).inspect(|engine| shared.healing.add_check(engine, checked));
+                    None
+                }
                 ToNode::Counts(counts) => {
                     shared.metrics.identity.add(&counts);
                     None
@@ -203,6 +207,11 @@ impl Engine {
         let max = if shared.draining.is_cancelled() { 0 } else { RESERVED_MAX };
         let now = Instant::now().into_std();
         let reserved = self.with_ledger(|ledger| ledger.reserve(&self.arena, reserve.owner, &reserve.blocks, max, now));
+        if let Some(engine) = self.identity.start(shared) {
+            let granted =
+                reserve.blocks.iter().zip(&reserved).filter(|(_, one)| matches!(one, Reservation::Granted(_)));
+            shared.healing.writers.add(engine, granted.map(|(block, _)| block));
+        }
         Self::answer_reservations(shared, reserved)
     }
 

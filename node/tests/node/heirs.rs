@@ -194,3 +194,32 @@ async fn heirs_of_nodes_that_never_met_both_lose() {
     eventually(async || (report.inherits() == Some(false)).then_some(())).await;
     assert!(!inherits(fleet.host(1), "b").await);
 }
+
+/// The digest with which an engine hashes its blocks that release 48ee7d3d would have given the digest `former`.
+async fn hashes_with(host: &Host, digest: &str, former: &str) -> String {
+    let report = std::sync::Arc::<weft_node_client::IdentityReport>::default();
+    report.identify_formerly(identity(digest), Some(former.to_owned()));
+    let config = crate::world::attach_config(&host.socket(), &format!("e{}", rand::random::<u32>()));
+    weft_node_client::NodeClient::attach_as(config, None, report.clone()).await.unwrap().detach().await;
+    assert_eq!(report.inherits(), Some(false));
+    report.inherited().unwrap_or_else(|| digest.to_owned())
+}
+
+#[tokio::test]
+async fn equal_engines_inherit_one_former_digest_and_unequal_ones_never_the_same() {
+    let fleet = Fleet::new();
+    let [first, _second] = both_nodes(&fleet).await;
+    for old in ["old", "respelt"] {
+        let (engine, _) = fleet.host(0).identified(old, None, identity(old)).await;
+        store(&engine, &prefix(0..4)).await;
+        engine.detach().await;
+    }
+    assert_eq!(hashes_with(fleet.host(1), "h100", "old").await, "old");
+    assert_eq!(hashes_with(fleet.host(0), "h100", "respelt").await, "old");
+    assert_eq!(hashes_with(fleet.host(0), "b200", "old").await, "b200");
+    assert_eq!(hashes_with(fleet.host(1), "new", "never-seen").await, "new");
+    first.drain(DEADLINE).await;
+    let _first = fleet.node(0).await;
+    assert_eq!(hashes_with(fleet.host(0), "h100", "respelt").await, "old");
+    assert_eq!(hashes_with(fleet.host(1), "b200", "old").await, "b200");
+}

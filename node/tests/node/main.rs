@@ -12,6 +12,7 @@ mod engines;
 mod events;
 mod fleet;
 mod handover;
+mod healing;
 mod heirs;
 mod identities;
 mod kills;

@@ -169,7 +169,7 @@ fn changed_weights() {
 fn identities() {
     let identity = Identity { digest: "d".into(), settings: [("k".into(), "v".into())].into(), may_inherit: true };
     to_node(
-        &ToNode::Identify(Identify { number: 2, identity, inherits: Some(false) }),
+        &ToNode::Identify(Identify { number: 2, identity, inherits: Some(false), lineage: None }),
         20,
         "02             -- number
          01 64          -- digest
@@ -177,11 +177,15 @@ fn identities() {
          01             -- may inherit
          01 00          -- does not so far",
     );
-    to_engine(&ToEngine::Identified(Identified { number: 2, inherits: true }), 21, "02 01 -- number, inherits");
+    to_engine(
+        &ToEngine::Identified(Identified { number: 2, inherits: true, inherited: None }),
+        21,
+        "02 01 -- number, inherits",
+    );
     use UnidentifiedReason::{Adapter, Embeddings, Media, StaleCache, StreamedInput, Weights};
     let unidentified = [Weights, Adapter, Media, Embeddings, StreamedInput, StaleCache].into_iter().zip(1..).collect();
     to_node(
-        &ToNode::Counts(Counts { unidentified, matches: 7, mismatches: 8, verified_tokens: 9 }),
+        &ToNode::Counts(Counts { unidentified, matches: 7, mismatches: 8, verified_tokens: 9, non_finite_blocks: 0 }),
         22,
         "06 0001 0102 0203 0304 0405 0506 -- six reasons, each with its requests
          07 08 09                         -- matches, mismatches, tokens",
@@ -258,7 +262,7 @@ fn an_unknown_kind_is_told_apart_from_invalid_bytes() {
 
 proptest::proptest! {
     #[test]
-    fn invalid_bytes_never_panic(kind in 0u16..30, bytes: Vec<u8>) {
+    fn invalid_bytes_never_panic(kind in 0u16..50, bytes: Vec<u8>) {
         let _ = ToNode::decode(kind, &bytes);
         let _ = ToEngine::decode(kind, &bytes);
     }
@@ -282,4 +286,29 @@ fn long_loads_and_backed_blocks() {
     to_node(&ToNode::Withdraw(Withdraw { blocks: blocks() }), 37, &one);
     to_node(&ToNode::WriteBack(Reserve { blocks: blocks(), owner }), 38, &format!("{one} bbbbbbbbbbbbbbbb"));
     to_engine(&ToEngine::Recall(Recall { blocks: blocks() }), 39, &one);
+}
+
+#[test]
+fn former_digests_and_verdicts() {
+    use weft_attach::{Checked, Lineage, Standing, Verdicts};
+    let identity = Identity { digest: "d".into(), settings: [].into(), may_inherit: true };
+    let lineage = Some(Lineage { former: Some("f".into()), inherited: None });
+    to_node(
+        &ToNode::Identify(Identify { number: 2, identity, inherits: None, lineage }),
+        20,
+        "02 0164 00 01 00 01 010166 00",
+    );
+    let identified = Identified { number: 2, inherits: false, inherited: Some("f".into()) };
+    to_engine(&ToEngine::Identified(identified), 21, "02 00 010166");
+    to_node(&ToNode::Counts(Counts { non_finite_blocks: 3, ..Counts::default() }), 22, "00 00 00 00 03");
+    let checked = Checked { block: hash(0x11), mismatch: Some("no".into()) };
+    to_node(&ToNode::Checked(checked), 40, &format!("{} 01 02 6e6f", "11".repeat(32)));
+    for (standing, bytes) in [
+        (Standing::Trusted, "00"),
+        (Standing::LoadsOnly("a".into()), "01 0161"),
+        (Standing::Apart("a".into()), "02 0161"),
+    ] {
+        let verdicts = Verdicts { wrong: vec![1], disputed: vec![2], doubted: vec![3], standing };
+        to_engine(&ToEngine::Verdicts(verdicts), 41, &format!("0101 0102 0103 {bytes}"));
+    }
 }

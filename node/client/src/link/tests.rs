@@ -95,7 +95,8 @@ async fn a_reservation_is_given_back_when_its_commit_cannot_be_sent() {
     };
     let mut fill = Fill::Each(&mut fill);
     let request = crate::store::of(Owner::NOBODY);
-    let storing = store(&link, &request, &[BLOCK, BLOCK], &mut fill, LONG);
+    let numbers = weft_numbers::Numbers::default();
+    let storing = store(&link, &request, &[BLOCK, BLOCK], &mut fill, &numbers, LONG);
     let serving = async {
         let (_, call) = daemon.receive().await;
         daemon.answer(&granted_slot(), call).await;
@@ -118,7 +119,8 @@ async fn no_more_is_stored_than_was_committed_whatever_the_daemon_says() {
     let mut fill = |_, slot: &mut [u8]| slot.fill(1);
     let mut fill = Fill::Each(&mut fill);
     let request = crate::store::of(Owner::NOBODY);
-    let storing = store(&link, &request, &[BLOCK, BLOCK], &mut fill, LONG);
+    let numbers = weft_numbers::Numbers::default();
+    let storing = store(&link, &request, &[BLOCK, BLOCK], &mut fill, &numbers, LONG);
     let serving = async {
         let (_, call) = daemon.receive().await;
         daemon.answer(&granted_slot(), call).await;
@@ -137,7 +139,8 @@ async fn a_prompt_that_is_longer_than_the_memory_keeps_its_front() {
     let mut fill = |_, slot: &mut [u8]| slot.fill(1);
     let mut fill = Fill::Each(&mut fill);
     let request = crate::store::of(Owner::NOBODY);
-    let storing = store(&link, &request, &blocks, &mut fill, LONG);
+    let numbers = weft_numbers::Numbers::default();
+    let storing = store(&link, &request, &blocks, &mut fill, &numbers, LONG);
     let serving = async {
         let mut slots = (0..8).map(|slot| SlotRef { slot: SlotIndex(slot), generation: 1 });
         let mut ordered = Vec::new();

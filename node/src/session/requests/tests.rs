@@ -13,9 +13,11 @@ use super::*;
 use crate::descriptions::Descriptions;
 use crate::events::Events;
 use crate::fixtures::{arenas, contract};
+use crate::healing::Healing;
 use crate::heirs::Heirs;
 use crate::known_contracts::KnownContracts;
 use crate::metrics::{Metrics, Operations};
+use crate::notices::Notices;
 use crate::quarantine::Quarantine;
 use crate::session::Refusals;
 use crate::tasks::Tasks;
@@ -31,6 +33,7 @@ fn node() -> Arc<Shared> {
     Arc::new(Shared {
         descriptions: Arc::new(Descriptions::within(0)),
         heirs: Heirs::open(state_dir, Arc::clone(&contracts), tiers.clone(), None),
+        healing: Healing::start(Notices::open(state_dir), tiers.clone(), None, &tasks),
         conversations: Arc::default(),
         node: "node".parse().unwrap(),
         incarnation: Incarnation::new(1),

@@ -32,6 +32,7 @@ const PURE: &[&str] = &[
     "node/events",
     "node/resp",
     "node/values",
+    "node/numbers",
     "router/policy",
 ];
 

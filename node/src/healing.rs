@@ -1,0 +1,226 @@
+//! Takes wrong blocks out of the cache, and finds the engine that is at fault (docs/adr/0063).
+//!
+//! ```text
+//!   an engine's check ─► who has stored the block? (all nodes) ─► Notices ◄──► other nodes
+//!                                                                    │
+//!   its engines ◄── Verdicts ◄── Judgement ◄─────────────────────────┘
+//!                                    ├─► condemned blocks leave all tiers
+//!                                    └─► what a suspect engine of this node has stored is put in doubt
+//! ```
+//! Blocks that were computed from a wrong one are not removed, since nobody knows them. They become unreachable: engines
+//! hash a prefix on from the wrong block's [detour](BlockHash::detour).
+
+mod judgement;
+mod writers;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
+use weft_attach::{Checked, one_line};
+use weft_types::{BlockHash, control_message, methods};
+
+pub use self::judgement::Fault;
+pub(crate) use self::judgement::Judgement;
+pub use self::writers::{AskWriter, WriterRequest, WriterResponse, Written};
+use self::writers::{Writers, author};
+use crate::clear;
+use crate::notices::{Doubt, EngineStart, Match, Mismatch, NoticeSet, Notices, now_ms};
+use crate::other_nodes::OtherNodes;
+use crate::tasks::Tasks;
+use crate::tiers::Tiers;
+
+/// Most checks that wait to be recorded. Further ones are dropped: their engines avoid the blocks all the same.
+const CHECKS_MAX: usize = 1024;
+
+/// Longest wait for the nodes to say who has stored a block, and the age up to which their list will do.
+const WRITER_WITHIN: Duration = Duration::from_secs(1);
+
+/// Shortest time between two judgements. The largest takes milliseconds, and so does each engine's reading of it.
+const JUDGE_PAUSE: Duration = Duration::from_millis(50);
+
+/// Age up to which a mismatch has other copies of its block removed. After that, the disputed one may be on a disk, where
+/// it cannot be told from them.
+const FRESH_MS: u64 = 60_000;
+
+/// Age up to which operators are told of a faulty engine: a week.
+const SHOWN_MS: u64 = 7 * 24 * 3_600_000;
+
+// Procedures 105 to 109 are the node's, too.
+methods! {
+    /// Returns what verification has found in the whole cluster. For operators.
+    pub AskFaults = 107, "faults": () => Faults;
+}
+
+/// Response of [`AskFaults`].
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Faults {
+    /// Engines that were stopped from storing in the last week, whether they still run or not.
+    pub engines: Vec<Fault>,
+    /// Names of the blocks that prefixes go around.
+    pub detours: Vec<u64>,
+}
+
+control_message!(Faults);
+
+/// This node's part in it.
+#[derive(Debug)]
+pub(crate) struct Healing {
+    pub(crate) writers: Writers,
+    notices: Arc<Notices>,
+    judgement: watch::Sender<Arc<Judgement>>,
+    checks: mpsc::Sender<(Arc<EngineStart>, Checked)>,
+    tiers: Tiers,
+    /// `None` without `metadata`.
+    others: Option<Arc<OtherNodes>>,
+}
+
+/// What was done about the notices since the node started.
+#[derive(Default)]
+struct Done {
+    notices: Arc<NoticeSet>,
+    condemned: HashSet<BlockHash>,
+    faulty: HashSet<EngineStart>,
+}
+
+impl Healing {
+    pub(crate) fn start(
+        notices: Arc<Notices>,
+        tiers: Tiers,
+        others: Option<Arc<OtherNodes>>,
+        tasks: &Tasks,
+    ) -> Arc<Self> {
+        let (checks, waiting) = mpsc::channel(CHECKS_MAX);
+        let judgement = watch::Sender::new(Arc::new(Judgement::of(&notices.all())));
+        let healing = Arc::new(Self { writers: Writers::default(), notices, judgement, checks, tiers, others });
+        tasks.spawn(Arc::clone(&healing).record_checks(waiting));
+        tasks.spawn(Arc::clone(&healing).keep_judging());
+        healing
+    }
+
+    /// The judgement, whenever it changes.
+    pub(crate) fn follow(&self) -> watch::Receiver<Arc<Judgement>> {
+        self.judgement.subscribe()
+    }
+
+    /// Brings the judgement up to date with the notices.
+    pub(crate) fn judge(&self) -> Arc<Judgement> {
+        let judgement = Arc::new(Judgement::of(&self.notices.all()));
+        self.judgement.send_replace(Arc::clone(&judgement));
+        judgement
+    }
+
+    /// Answers [`AskFaults`].
+    pub(crate) fn faults(&self) -> Faults {
+        let judgement = self.judgement.borrow();
+        let recent = judgement.faults.values().filter(|fault| now_ms().saturating_sub(fault.at_ms) < SHOWN_MS);
+        Faults { engines: recent.cloned().collect(), detours: judgement.detours().collect() }
+    }
+
+    /// Answers [`AskWriter`].
+    pub(crate) fn writer(&self, block: &BlockHash) -> WriterResponse {
+        WriterResponse(self.writers.find(block).map(|written| Written { checksum: self.checksum(block), ..written }))
+    }
+
+    /// Takes what an engine has checked.
+    pub(crate) fn add_check(&self, by: &Arc<EngineStart>, checked: Checked) {
+        if self.checks.try_send((Arc::clone(by), checked)).is_err() {
+            tracing::debug!(endpoint = %by.endpoint, "too many checks wait to be recorded");
+        }
+    }
+
+    fn checksum(&self, block: &BlockHash) -> Option<u64> {
+        self.tiers.arenas.pin(block).map(|(_, pinned)| pinned.checksum().get())
+    }
+
+    async fn record_checks(self: Arc<Self>, mut waiting: mpsc::Receiver<(Arc<EngineStart>, Checked)>) {
+        while let Some((by, Checked { block, mismatch })) = waiting.recv().await {
+            let (by, at_ms) = (EngineStart::clone(&by), now_ms());
+            let mut news = NoticeSet::default();
+            if let Some(mismatch) = mismatch {
+                let checksum = self.checksum(&block);
+                let writer = self.find_writer(&block, checksum).await;
+                let stored_by = writer.as_ref().map(|writer| writer.endpoint.to_string());
+                tracing::warn!(endpoint = %by.endpoint, ?block, stored_by, mismatch = one_line(&mismatch),
+                    "an engine has found a block wrong: the others check it before they use it");
+                news.mismatches.insert(Mismatch { at_ms, block, checksum, by, writer });
+            } else if self.judgement.borrow().is_in_question(&block) {
+                news.matches.insert(Match { at_ms, block: block.name(), by });
+            }
+            self.notices.post(news);
+        }
+    }
+
+    async fn find_writer(&self, block: &BlockHash, checksum: Option<u64>) -> Option<EngineStart> {
+        let mut stores = Vec::from_iter(self.writer(block).0);
+        if let Some(others) = &self.others {
+            let request = &WriterRequest(*block);
+            let nodes = others.list(WRITER_WITHIN).await;
+            let answers =
+                join_all(nodes.iter().map(|node| others.call::<AskWriter>(node, request, WRITER_WITHIN))).await;
+            stores.extend(answers.into_iter().filter_map(|answer| answer.ok()?.0));
+        }
+        if !stores.is_empty() {
+            return author(stores, checksum);
+        }
+        // The writer's node may have stopped since it named the block.
+        let notices = self.notices.all();
+        notices.doubts.iter().find(|doubt| doubt.blocks.contains(&block.name())).map(|doubt| doubt.writer.clone())
+    }
+
+    async fn keep_judging(self: Arc<Self>) {
+        let mut changes = self.notices.follow();
+        let mut done = Done::default();
+        loop {
+            let notices = Arc::clone(&changes.borrow_and_update());
+            let judgement = self.judge();
+            self.doubt_suspects(&notices, &judgement, &mut done);
+            self.remove_blocks(&notices, &judgement, &mut done);
+            self.notices.add(NoticeSet { condemnations: judgement.condemnations.clone(), ..NoticeSet::default() });
+            done.notices = notices;
+            sleep(JUDGE_PAUSE).await;
+            // Never fails: `self` has the sender.
+            _ = changes.changed().await;
+        }
+    }
+
+    /// Tells all nodes what an engine of this one has stored, with each new mismatch and once it is at fault.
+    fn doubt_suspects(&self, notices: &NoticeSet, judgement: &Judgement, done: &mut Done) {
+        let new_mismatches = notices.mismatches.difference(&done.notices.mismatches);
+        let mut writers: HashSet<_> = new_mismatches.filter_map(|mismatch| mismatch.writer.as_ref()).collect();
+        for fault in judgement.faults.values().filter(|fault| !done.faulty.contains(&fault.engine)) {
+            tracing::error!(endpoint = %fault.engine.endpoint, %fault,
+                "an engine is at fault: check its devices before you restart it");
+            writers.insert(&fault.engine);
+        }
+        done.faulty = judgement.faults.keys().cloned().collect();
+        let mut news = NoticeSet::default();
+        for writer in writers.into_iter().filter(|writer| judgement.suspects.contains(writer)) {
+            let blocks = self.writers.doubt(writer);
+            if !blocks.is_empty() {
+                news.doubts.insert(Doubt { at_ms: now_ms(), writer: writer.clone(), blocks });
+            }
+        }
+        self.notices.post(news);
+    }
+
+    /// Removes condemned blocks. Of a disputed block only the disputed copy stays, so that all engines check that one.
+    fn remove_blocks(&self, notices: &NoticeSet, judgement: &Judgement, done: &mut Done) {
+        let condemned: HashSet<_> = judgement.condemnations.iter().map(|one| one.block).collect();
+        let mut blocks: Vec<_> = condemned.difference(&done.condemned).copied().collect();
+        done.condemned = condemned;
+        for Mismatch { at_ms, block, checksum, .. } in notices.mismatches.difference(&done.notices.mismatches) {
+            let is_due = judgement.open.contains_key(block) && now_ms().saturating_sub(*at_ms) < FRESH_MS;
+            if is_due && checksum.is_some() && self.checksum(block) != *checksum {
+                blocks.push(*block);
+            }
+        }
+        for block in &blocks {
+            clear::remove_anywhere(&self.tiers, block);
+        }
+    }
+}
