@@ -5,18 +5,19 @@
 //!                                   └─ repeat until no node drops any ─┘
 //! ```
 //! It takes several rounds because nodes clear at different moments: one that is done may have fetched blocks back from
-//! one that was not.
+//! one that was not. Nodes remember the clear for those that are not there, which repeat it when they return.
 
 mod scope;
 mod tenant;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use weft_node::{Clear, ClearRequest, ClearResponse};
+use weft_node::{Clear, ClearForGood, ClearForGoodRequest, ClearRequest, ClearResponse};
+use weft_transport::{CallError, RefusalCode};
 use weft_types::{HolderId, HolderKey, NodeId, NodeSpec, OperatorAction, Roster};
 
 use self::scope::ScopeArgs;
@@ -36,8 +37,8 @@ const ROUNDS_MAX: usize = 4;
 const REPORTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Error for a node whose address is unknown.
-const AWAY: &str = "the node has left the cluster or does not answer, but engines are still registered at it. Blocks \
-                    on its disk and in the engines' memory return when it restarts. If its host is permanently gone, \
+const AWAY: &str = "the node has left the cluster or does not answer, but engines are still registered at it. It \
+                    drops the blocks when it is back, unless it is of release 48ee7d3d or earlier. If its host is permanently gone, \
                     run `weft metadata node remove`";
 
 /// Most blocks in one request: 2 MiB, half of the longest message.
@@ -88,6 +89,7 @@ pub(crate) async fn run(args: &ClearArgs) -> anyhow::Result<()> {
             {
                 bail!("no node can be reached; {node}: {AWAY}");
             }
+            let only = scope.node.clone();
             let scope = scope.resolve(cluster, &operator.cluster, &roster).await?;
             let what = format!("clear{} {scope}", if *force { ", including pinned blocks," } else { "" });
             confirm.confirm(&format!("This will {what}. Engines have to compute these blocks again."))?;
@@ -100,7 +102,10 @@ pub(crate) async fn run(args: &ClearArgs) -> anyhow::Result<()> {
                 blocks: scope.blocks.clone(),
                 pins: (!force).then_some(as_of),
             };
-            let answers = in_rounds(&scope.nodes, |node| clear(cluster, node, &request)).await;
+            let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            let number = u64::try_from(since.as_micros()).unwrap_or(u64::MAX);
+            let parts = in_parts(&ClearForGoodRequest { number, nodes: only, request });
+            let answers = in_rounds(&scope.nodes, |node| clear(cluster, node, &parts)).await;
             let nodes = scope.nodes.iter().map(|node| node.id.clone());
             let away = away.into_iter().map(|node| (node, Err(AWAY.to_owned())));
             wait_until_listed(cluster, &roster, nodes.zip(answers).chain(away).collect()).await
@@ -149,15 +154,27 @@ async fn in_rounds<'a, F: Future<Output = ClearResult>>(
     cleared
 }
 
-async fn clear(cluster: &Cluster, node: &NodeSpec, request: &ClearRequest) -> ClearResult {
-    let call = async |request: &ClearRequest| {
-        cluster.fabric.call::<Clear>(&target(node), request, CLEAR_WITHIN).await.map_err(|error| error.to_string())
+/// Splits a request into some that fit into a message.
+fn in_parts(whole: &ClearForGoodRequest) -> Vec<ClearForGoodRequest> {
+    let ClearRequest { contracts, blocks: Some(blocks), pins } = &whole.request else { return vec![whole.clone()] };
+    let part = |(number, blocks): (u64, &[_])| ClearForGoodRequest {
+        number,
+        nodes: whole.nodes.clone(),
+        request: ClearRequest { contracts: contracts.clone(), blocks: Some(blocks.to_vec()), pins: *pins },
     };
-    let Some(blocks) = &request.blocks else { return call(request).await };
+    (whole.number..).zip(blocks.chunks(REQUEST_BLOCKS_MAX)).map(part).collect()
+}
+
+async fn clear(cluster: &Cluster, node: &NodeSpec, parts: &[ClearForGoodRequest]) -> ClearResult {
     let mut sum = ClearResponse::default();
-    for part in blocks.chunks(REQUEST_BLOCKS_MAX) {
-        let contracts = request.contracts.clone();
-        let last = call(&ClearRequest { contracts, blocks: Some(part.to_vec()), pins: request.pins }).await?;
+    for part in parts {
+        let answer = match cluster.fabric.call::<ClearForGood>(&target(node), part, CLEAR_WITHIN).await {
+            Err(CallError::Refused { refusal, .. }) if refusal.code == RefusalCode::UnknownMethod => {
+                cluster.fabric.call::<Clear>(&target(node), &part.request, CLEAR_WITHIN).await
+            }
+            answer => answer,
+        };
+        let last = answer.map_err(|error| error.to_string())?;
         sum = ClearResponse { removed: sum.removed + last.removed, leased: sum.leased + last.leased, ..last };
     }
     Ok(sum)

@@ -12,6 +12,7 @@ mod identity;
 mod rails;
 mod routers;
 mod sampling;
+mod sharing;
 #[cfg(test)]
 mod stub_server;
 mod tiers;

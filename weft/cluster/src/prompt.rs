@@ -239,10 +239,16 @@ impl PromptArgs {
         let own = tokens.as_deref().unwrap_or_default();
         let with_public = keys.iter().find_map(|(_, key)| Salts::with_public(&salt, &groups, key, own));
         let roster = cluster.roster().await?;
+        // Routers compare a public prefix with their own tokens.
+        let detours: HashSet<_> = match salted {
+            Salted::Group(_) => HashSet::new(),
+            _ => crate::identities::faults(cluster, &roster).await.detours.into_iter().collect(),
+        };
         let mut count = tokens.as_ref().ok().map(Vec::len);
         let mut prefixes = Vec::new();
         for (contract, key) in keys {
-            let mut blocks = BlockHasher::new(&key.with_salt(with_public.as_ref().unwrap_or(&salt))).prefix(own);
+            let hasher = BlockHasher::new(&key.with_salt(with_public.as_ref().unwrap_or(&salt)));
+            let mut blocks = hasher.prefix_around(own, |block| detours.contains(&block.name()));
             if let Some(scan) = &scan
                 && let Some(found) = EngineBlocks::find(cluster, &roster, scan, (names_of(contract), key), &salt).await
                 && (tokens.is_err() || found.corrects(&blocks))

@@ -1,6 +1,7 @@
 //! Tests with real processes, one scenario a file. They are one program, which is linked once.
 
 mod a_bench_leaves_nothing_behind;
+mod a_faulty_engine_is_named;
 mod a_gpu_is_measured;
 mod a_hot_prefix_is_passed_on;
 mod a_node_is_killed;
@@ -14,6 +15,7 @@ mod a_tenant_keeps_to_its_quota;
 mod an_engine_is_killed;
 mod an_operator_pins_and_clears;
 mod blocks_reach_the_other_node;
+mod cleared_blocks_stay_away;
 mod conversations_are_found_without_a_tokenizer;
 mod engines_are_found_by_name;
 mod every_node_is_drained;

@@ -89,12 +89,7 @@ async fn ask_all(cluster: &Cluster, engines: bool) -> Vec<Finding> {
     }
     let identities = IdentitySummary::ask(cluster, &roster, nodes.into_iter()).await;
     findings.extend(of_contracts(&roster.endpoints.values().collect::<Vec<_>>(), &identities));
-    findings.push(Finding::ok("verification", "no node reports an engine that has found wrong blocks").unless(
-        State::Broken,
-        &identities.mismatch_lines(),
-        "these engines have stopped loading and storing those blocks. Find the cause (docs/identity.md#verification), \
-         run `weft clear --model`, and restart them",
-    ));
+    findings.extend(super::sharing::check(&identities));
     findings
 }
 
@@ -306,6 +301,9 @@ fn of_missing_nodes(roster: &Roster) -> Option<Finding> {
     (!seen.is_empty()).then(|| Finding::broken("engines' nodes", seen.join("; "), remedy))
 }
 
+const REMEDY_OF_APART: &str = "give all engines of a model the same weights and settings, or serve them under \
+                               different names: docs/identity.md says which settings count";
+
 /// Reports engines that serve the same model under different contracts or identities, and what differs: they do not
 /// find each other's blocks.
 fn of_contracts(endpoints: &[&EndpointSpec], identities: &IdentitySummary) -> Vec<Finding> {
@@ -338,8 +336,11 @@ fn of_contracts(endpoints: &[&EndpointSpec], identities: &IdentitySummary) -> Ve
         false => Finding::poor(
             "contracts",
             apart.join("; "),
-            "give all engines of a model the same weights and settings, or serve them under different names: \
-             docs/identity.md says which settings count",
+            [REMEDY_OF_APART.to_owned()]
+                .into_iter()
+                .chain(identities.declaration_lines())
+                .collect::<Vec<_>>()
+                .join("; "),
         ),
     };
     let parity = match tokens.is_empty() {
