@@ -23,11 +23,33 @@ def report_off(
 class Identity:
     """All that an engine's KV bytes depend on: a digest, and the settings that it covers, which operators are shown."""
 
-    def __new__(cls, digest: str, settings: Mapping[str, str], *, may_inherit: bool) -> Identity:
-        """``may_inherit``: the engine may use what engines without an identity have stored under its contract."""
+    def __new__(cls, digest: str, settings: Mapping[str, str], *, may_inherit: bool, former: str | None = None) -> Identity:
+        """``may_inherit``: the engine may use what earlier releases have stored: without an identity, or under ``former``."""
     @property
     def digest(self) -> str:
         """The digest."""
+
+class NumberLayouts:
+    """Where the slots of a store have numbers."""
+
+    def __new__(cls, slots: list[list[tuple[int, int, str]]]) -> NumberLayouts:
+        """For each slot in turn: the first byte, the end, and PyTorch's name of the type of each run of numbers."""
+
+class Verdicts:
+    """Which blocks an engine has to avoid or to check, and what it may do."""
+
+    @property
+    def number(self) -> int:
+        """Grows with each change."""
+    @property
+    def blocks(self) -> tuple[set[bytes], set[bytes], set[bytes]]:
+        """The wrong, the disputed and the doubted blocks, by the first 8 bytes of their hashes."""
+    @property
+    def may_load(self) -> bool:
+        """Whether the engine may load blocks."""
+    @property
+    def fault(self) -> str | None:
+        """Why it may not store any; ``None`` if it may."""
 
 class Contract:
     """What engines must have in common to share KV bytes.
@@ -188,6 +210,8 @@ class Client:
         """Wait at most so long for the node to recall blocks, and return them."""
     def writing_back(self) -> Client:
         """Return the same client, whose stores are write-backs."""
+    def with_numbers(self, layouts: NumberLayouts) -> Client:
+        """Return the same client, whose stores end at the first block in which one of these numbers is NaN or infinite."""
     def computes(self, tokens_per_second: float) -> None:
         """Report how fast the engine computes prompts: the node loads no block that is computed sooner. Never waits."""
     def revise(self, revision: str) -> None:
@@ -200,6 +224,15 @@ class Client:
 
         ``None`` until the node has answered. ``True`` becomes ``False`` if a restarted node finds the inheritance disputed.
         """
+    @property
+    def inherited(self) -> str | None:
+        """A former digest that stands for that of the last identity, once ``inherits`` is known."""
+    def verdicts_after(self, number: int) -> Verdicts | None:
+        """Return the node's last verdicts; ``None`` if they have this number."""
+    def report_check(self, block: bytes, mismatch: str | None = None) -> None:
+        """Report that the engine has compared a block with what it computes, and what differed. Never waits."""
+    def count_comparison(self, tokens: int, *, is_match: bool) -> None:
+        """Count a comparison of so many tokens. Never waits."""
     def count_unidentified(self, reason: str) -> None:
         """Count a request that has bypassed weft. Never waits.
 

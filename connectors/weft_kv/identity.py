@@ -19,7 +19,7 @@ DEPTH_MAX: Final = 12
 """Deepest nesting of a configuration. Engines' have up to six levels."""
 
 TEXT_MAX: Final = 200
-"""Longest name or value that operators are shown."""
+"""Bytes of the longest name or value that operators are shown."""
 
 SHOWN_MAX: Final = 2048
 """Maximum number of settings that operators are shown. Further ones count all the same."""
@@ -31,13 +31,29 @@ SECRET: Final = re.compile(r"secret|passw|credential|auth|(?:^|[._-])(?:key|toke
 class HarmlessSettings:
     """Settings that are known not to change KV."""
 
-    def __init__(self, reasons: Mapping[str, str]) -> None:
-        """``reasons``: why → the names for which that is so, between spaces. ``*`` in a name stands for any text."""
-        names = [name for listed in reasons.values() for name in listed.split()]
-        self._pattern = re.compile("|".join(fnmatch.translate(name) for name in names))
+    def __init__(self, *reasons: Mapping[str, str], unordered: str = "") -> None:
+        """``reasons``: why → the names for which that is so, between spaces. ``*`` in a name stands for any text.
+
+        ``unordered``: names of lists of which only the order is harmless.
+        """
+        self._pattern = _pattern(" ".join(listed for some in reasons for listed in some.values()))
+        self.unordered = _pattern(unordered)
 
     def __contains__(self, name: str) -> bool:
         return self._pattern.fullmatch(name) is not None
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Description:
+    """The settings of an engine."""
+
+    settings: Mapping[str, str]
+    former: Mapping[str, str] | None = None
+    """Those that release 48ee7d3d has counted, with its checksum of the weights."""
+
+
+def _pattern(names: str) -> re.Pattern[str]:
+    return re.compile("|".join(map(fnmatch.translate, names.split())))
 
 
 def describe(configuration: object, harmless: HarmlessSettings) -> dict[str, str]:
@@ -50,23 +66,32 @@ def digest(settings: Mapping[str, str]) -> str:
     return of_text(repr(sorted(settings.items())))
 
 
+def printable(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return settings as operators see and declare them: short, and without credentials. Values that differ still do."""
+    return {_short(name): _short(_concealed(name, value)) for name, value in settings.items()}
+
+
 def shown(settings: Mapping[str, str]) -> dict[str, str]:
-    """Return settings as operators see them: short, and without credentials. Values that differ still do."""
+    """Return as many printable settings as a node takes."""
     outermost = sorted(settings, key=lambda name: (name.count("."), name))[:SHOWN_MAX]
-    return {_short(name): _short(_concealed(name, settings[name])) for name in outermost}
+    return {name: settings[name] for name in outermost}
 
 
 def _concealed(name: str, value: str) -> str:
-    return f"concealed {of_text(value)[:8]}" if SECRET.search(name) or SECRET.search(value) else value
+    return f"concealed {of_text(value)[:16]}" if SECRET.search(name) or SECRET.search(value) else value
 
 
 def _short(text: str) -> str:
-    return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX - 10]}… {of_text(text)[:8]}"
+    if len(text.encode()) <= TEXT_MAX and text.isprintable():
+        return text
+    return f"{text.encode('unicode_escape').decode()[: TEXT_MAX - 40]}... {of_text(text)}"
 
 
 def _flatten(name: str, value: object, harmless: HarmlessSettings, parents: tuple[int, ...]) -> Iterator[tuple[str, str]]:
     if value is None or id(value) in parents or (name and name in harmless):
         return
+    if isinstance(value, list | tuple) and harmless.unordered.fullmatch(name):
+        value = sorted(value, key=_text)
     members = _members(value) if len(parents) < DEPTH_MAX else None
     if members is None:
         yield name, _text(value)

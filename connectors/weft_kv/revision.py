@@ -1,20 +1,22 @@
 """The revision under which an engine's blocks are hashed: a digest of its settings and of the weights that it has now.
 
-Two things override it. An engine inherits the revision of its contract if its node says so: earlier releases stored blocks
-under that. And an engine whose external cache is cleared while its weights stay the same has to forget its blocks, which other
-engines still use: it takes the text of ``revision_file``, or else a revision of its own.
+Three things override it. An engine inherits a revision under which earlier releases have stored blocks, if its node says so. An
+operator can declare that some of its settings count as other values. And an engine whose external cache is cleared while its
+weights stay the same has to forget its blocks, which other engines still use: it takes the text of ``revision_file``, or else a
+revision of its own.
 """
 
 from __future__ import annotations
 
 import uuid
-from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
 from weft_kv import identity
 from weft_kv._native import BlockHasher, Client, Contract, Identity
+from weft_kv.identity import Description
+from weft_kv.settings import Settings
 
 HASHERS_MAX: Final = 1024
 """Maximum number of cached hashers. There is one for each revision, adapter and salt."""
@@ -31,25 +33,46 @@ def _hasher(contract: Contract, revision: str | None, adapter: str, salt: str) -
 class Revision:
     """The revision of one engine."""
 
-    def __init__(self, settings: Mapping[str, str], weights: str, file: str, *, may_inherit: bool, nonce: str = "") -> None:
-        """``weights``: their checksum. ``nonce``: unique to this start of the engine, for ranks that each have a ``Revision``."""
-        self._settings = {**settings, "weights": weights}
-        self._file = file
+    def __init__(self, described: Description, weights: str, settings: Settings, *, may_inherit: bool) -> None:
+        """``weights``: their checksum."""
+        self._settings = identity.printable({**described.settings, "weights": weights})
+        self._declared = settings.harmless
+        self._file = settings.revision_file
         self._given = self._read()
         """What was in the file when it was last read."""
-        self._nonce = nonce or uuid.uuid4().hex
+        self._nonce = uuid.uuid4().hex
         self._updates = 0
         self._is_private = False
-        self.digest = identity.digest(self._settings)
-        """Changes whenever blocks computed before must not be used any more."""
-        self._heir = self.digest if may_inherit else None
-        """The only digest that may inherit the contract's revision, since the contract describes the engine as it started."""
+        self._derive()
+        self._heir = self.own_digest if may_inherit else None
+        """Only with this digest may the engine inherit, since contract and former digest describe it as it started."""
+        self._former = identity.digest(described.former) if described.former else None
 
     @property
     def identity(self) -> Identity:
         """What the node is told."""
         listed = PRIVATE if self._is_private else self.digest
-        return Identity(listed, identity.shown(self._settings), may_inherit=self.digest == self._heir)
+        return Identity(listed, identity.shown(self._counted), may_inherit=self.may_inherit, former=self.former)
+
+    @property
+    def may_inherit(self) -> bool:
+        """Whether the engine is as it started."""
+        return self.own_digest == self._heir
+
+    @property
+    def former(self) -> str | None:
+        """Its digest with release 48ee7d3d, if that stands for ``digest``."""
+        return self._former if self.may_inherit and not self.is_declared else None
+
+    @property
+    def is_declared(self) -> bool:
+        """Whether it has its digest only because an operator has declared settings harmless."""
+        return self.digest != self.own_digest and not self._is_private
+
+    def withdraw_declaration(self) -> None:
+        """Count all settings as they are."""
+        self._declared = {}
+        self._derive()
 
     @property
     def has_new_text(self) -> bool:
@@ -71,14 +94,23 @@ class Revision:
         self._settings["weights"] = weights
         self._settings.pop("cleared", None)
         if not has_new_weights:
-            self._settings["cleared"] = self._given if is_named else f"{self._nonce}-{self._updates}"
-        self.digest = identity.digest(self._settings)
+            self._settings |= identity.printable({"cleared": self._given if is_named else f"{self._nonce}-{self._updates}"})
+        self._derive()
         return True
 
     def hasher(self, client: Client, contract: Contract, adapter: str = "", salt: str = "") -> BlockHasher | None:
         """Return the hasher of an adapter and a salt; ``None`` until the node has answered to ``identity``."""
         inherits = client.inherits
-        return None if inherits is None else _hasher(contract, None if inherits else self.digest, adapter, salt)
+        return (
+            None if inherits is None else _hasher(contract, None if inherits else client.inherited or self.digest, adapter, salt)
+        )
+
+    def _derive(self) -> None:
+        self._counted = {name: value for name, value in {**self._settings, **self._declared}.items() if value is not None}
+        self.digest = identity.digest(self._counted)
+        """Changes whenever blocks stored before must not be used any more."""
+        self.own_digest = identity.digest(self._settings)
+        """That without the declaration. It changes whenever the engine's own cache must not be used any more."""
 
     def _read(self) -> str:
         try:

@@ -6,7 +6,7 @@ import os
 import re
 import socket
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any, Self
 
 
@@ -26,6 +26,8 @@ class Settings:
     """Name of the weights, which stands for their checksum where weft cannot read them; default ``weft_kv.fingerprint``."""
     revision_file: str = ""
     """File with a text under which engines share blocks after their cache was cleared, if their checksum has not changed."""
+    harmless: Mapping[str, str | None] = field(default_factory=dict)
+    """Settings of the engine that count as these values, so that it shares the blocks of others. ``weft doctor`` prints them."""
     tenant: str = ""
     """Tenant whose quota covers the blocks of requests without a cache salt; default none."""
     require_salt: bool = False
@@ -50,13 +52,19 @@ class Settings:
     tails: bool = False
     """Store windows only where prompts end and branch, also for models of which earlier releases have stored all pages."""
     verify_share: float = 0.005
-    """Tokens that are computed and compared with stored ones, for each loaded token. 0: none; 1: every hit."""
+    """Tokens that are computed and compared with stored ones, for each loaded token. 0: no samples; 1: every hit."""
     publish_tiers: bool = True
     """If vLLM publishes KV events, add some for the blocks in the node's memory and on its disk."""
 
     def __post_init__(self) -> None:
         if not isinstance(self.verify_share, int | float) or not 0 <= self.verify_share <= 1:
             message = f"verify_share is {self.verify_share!r}: expected a number from 0 (never) to 1 (every hit)"
+            raise ValueError(message)
+        if not isinstance(self.harmless, Mapping) or not all(isinstance(one, str | None) for one in self.harmless.values()):
+            message = f'harmless is {self.harmless!r}: expected what `weft doctor` prints, such as {{"version": "0.32.0"}}'
+            raise ValueError(message)
+        if fixed := sorted(self.harmless.keys() & {"weights", "cleared", "revision"}):
+            message = f"harmless has {fixed}: engines share blocks only if they have the same weights"
             raise ValueError(message)
         if not isinstance(self.pinned_bytes, int) or not 0 <= self.pinned_bytes < 1 << 63:
             message = f"pinned_bytes is {self.pinned_bytes!r}: expected a number of bytes, such as {128 << 30} for 128 GiB"

@@ -1,86 +1,166 @@
-"""Decides when an engine computes blocks that it could have loaded, to compare both, and what follows from a mismatch.
+"""Decides which blocks an engine computes although they are stored, to compare both, and what follows from the result.
 
-Every loaded token earns ``verify_share`` of a token to verify. Only the first verification is not earned, so that it comes soon;
-the loads after it pay it back.
+Some blocks have to be checked before they are used: those that other engines have put in question, and every hit for a while
+after a mismatch. Of the others, the engine checks a sample: every loaded token earns ``verify_share`` of a token for that. One
+block of a prefix that many requests depend on need not be earned; the loads after it pay it back.
 """
 
 from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Hashable
+from collections import OrderedDict
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from weft_kv._native import Client
+from weft_kv.verdicts import Verdicts
 
-FIRST_HIT: Final = 8
-"""Number of the hit whose last block is verified first. Those who try weft with a few prompts see whole hits."""
+DEPENDANTS: Final = 8
+"""Requests that may depend on loaded blocks before one of these is checked, and between two checks that are not earned."""
 
 TOKENS_MAX: Final = 2048
-"""Of a longer hit only the end is computed, so that no request is delayed by more than about one step."""
+"""Most tokens that are computed for a sample: about one step."""
 
-SCOPES_MAX: Final = 256
-"""Maximum number of distrusted scopes. Beyond that, all blocks are distrusted."""
+WARY_CHECKS: Final = 16
+"""Checks that have to match after a mismatch, before hits are used unchecked again."""
+
+PASSED_MAX: Final = 4096
+"""Maximum number of blocks of which the engine remembers that they have passed meanwhile."""
+
+UNPROVEN_REQUESTS_MAX: Final = 64
+"""Requests after which an engine gives up a declaration, if none of them has had a hit to check it by."""
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """How far computed blocks were from the stored ones (``weft_kv.deviation``). It ends at the first wrong one."""
+
+    right_blocks: int
+    deviation: float
+    """Of the wrong block; else the largest."""
+    tolerance: float
+
+    @property
+    def is_mismatch(self) -> bool:
+        """Whether a wrong block follows the right ones."""
+        return self.deviation > self.tolerance
+
+    @staticmethod
+    def of_blocks(results: Sequence[tuple[float, float]]) -> Comparison | None:
+        """Sum up the deviation and the tolerance of each of some consecutive blocks."""
+        for number, (found, allowed) in enumerate(results):
+            if found > allowed:
+                return Comparison(number, found, allowed)
+        return Comparison(len(results), *worst(results)) if results else None
+
+
+def worst(results: Sequence[tuple[float, float]]) -> tuple[float, float]:
+    """Of deviations with their tolerances."""
+    return max(results, key=lambda result: result[0] / result[1])
 
 
 class Verifier:
-    """The verifications of one engine under one revision. Safe from any thread.
+    """The verifications of one engine under one revision. Safe from any thread."""
 
-    A scope is what blocks depend on besides the revision, such as an adapter. Plain text has the scope ``None``: a mismatch there
-    discredits all blocks.
-    """
-
-    def __init__(self, client: Client, share: float, block_tokens: int, logger: logging.Logger) -> None:
+    def __init__(
+        self, client: Client, share: float, block_tokens: int, logger: logging.Logger, *, is_unproven: bool = False
+    ) -> None:
+        """``is_unproven``: the engine has this revision only because an operator has declared settings harmless."""
+        self.verdicts = Verdicts(client, logger)
+        self.checks_all = share >= 1
+        """Whether requests compute their whole hits."""
+        self.longest = max(1, TOKENS_MAX // block_tokens)
+        """Most blocks of a sample."""
+        self.is_unproven = is_unproven
+        self.has_given_up = False
+        """Whether the declaration is to be withdrawn."""
         self._client = client
         self._share = share
         self._block_tokens = block_tokens
         self._logger = logger
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._credit = 0.0
-        """Blocks that may be verified."""
-        self._hits = 0
+        """Blocks that may be sampled."""
+        self._dependants = 0
+        """Since the last sample."""
         self._has_verified = False
-        self._distrusted: set[Hashable] = set()
+        self._unproven_requests = 0
+        self._wary_checks = 0
+        self._passed: OrderedDict[bytes, None] = OrderedDict()
 
-    def trusts(self, scope: Hashable = None) -> bool:
-        """Whether blocks of a scope may be loaded and stored."""
-        return None not in self._distrusted and scope not in self._distrusted
+    @property
+    def may_load(self) -> bool:
+        """Whether the engine may load blocks."""
+        return self.verdicts.may_load and not self.has_given_up
 
-    def due(self, blocks: int, *, divisible: bool = True) -> int:
-        """Return how many blocks at the end of a hit of ``blocks`` are to be computed instead. Changes nothing.
+    @property
+    def may_store(self) -> bool:
+        """Whether it may store any."""
+        return self.verdicts.may_store and not self.is_unproven
 
-        ``divisible``: whether the engine can load a part of the hit, which it cannot if that needs a tail.
-        """
-        if self._share >= 1:
-            return blocks
-        longest = max(1, TOKENS_MAX // self._block_tokens)
-        is_first = self._share > 0 and not self._has_verified and self._hits + 1 >= FIRST_HIT and self._credit >= 0
-        wanted = min(blocks, 1 if is_first else longest) if divisible else blocks
-        return wanted if self.affords(wanted) or (is_first and wanted <= longest) else 0
+    @property
+    def is_wary(self) -> bool:
+        """Whether some hits are not used before they are checked."""
+        return self.is_unproven or self._wary_checks > 0 or self.verdicts.has_questions
 
-    def affords(self, blocks: int) -> bool:
-        """Whether loads have earned the verification of so many blocks."""
-        return self._share >= 1 or blocks <= self._credit
+    def suspects(self, hashes: Sequence[bytes], loaded: range) -> list[int]:
+        """Return the positions of the blocks to check before these are used, in order. ``loaded``: what comes from the node."""
+        unchecked = self.verdicts.doubted_ends(hashes)
+        if loaded and (self.is_unproven or self._wary_checks):
+            unchecked += [at for at in (loaded[0], loaded[-1]) if hashes[at] not in self._passed]
+        return sorted({*self.verdicts.disputed(hashes), *unchecked})
 
-    def count_hit(self, loaded: int, withheld: int) -> None:
-        """Record a hit of which ``loaded`` blocks are loaded, and ``withheld`` are computed instead."""
+    def due(self, blocks: int, *, is_popular: bool = False) -> int:
+        """Return how many of some blocks are to be sampled now. Changes nothing."""
+        if not self._share:
+            return 0
+        if (wanted := min(blocks, self.longest)) <= self._credit:
+            return wanted
+        return min(blocks, int(self._dependants >= DEPENDANTS and (is_popular or not self._has_verified)))
+
+    def count_hit(self, loaded: int) -> None:
+        """Record a request that depends on loaded blocks, and loads so many itself."""
         with self._lock:
-            self._hits += 1
-            self._credit += loaded * self._share - withheld
+            self._dependants += 1
+            self._credit = min(self._credit + loaded * self._share, 2 * self.longest)
 
-    def record(self, blocks: int, deviation: float, tolerance: float, scope: Hashable = None) -> None:
-        """Record how far computed blocks were from the stored ones (``weft_kv.deviation``)."""
-        tokens = blocks * self._block_tokens
-        self._has_verified = True
-        if deviation <= tolerance:
-            self._client.count_verification(tokens)
-            return
+    def count_sample(self, blocks: int) -> None:
+        """Record that so many blocks are computed as a sample."""
         with self._lock:
-            self._distrusted.add(scope if len(self._distrusted) < SCOPES_MAX else None)
-        which = "any blocks" if scope is None else f"blocks of {scope}"
-        mismatch = (
-            f"stored KV deviates by {deviation:.2f} from what this engine computes, expected at most {tolerance:.2f}: "
-            f"it no longer loads or stores {which}"
-        )
-        self._logger.error("weft: %s", mismatch)
-        self._client.count_verification(tokens, mismatch)
+            self._dependants = 0
+            self._credit = max(self._credit - blocks, -self.longest)
+
+    def count_request(self) -> None:
+        """Record a request that has found nothing."""
+        self._unproven_requests += self.is_unproven
+        if self._unproven_requests >= UNPROVEN_REQUESTS_MAX and self.is_unproven:
+            self._give_up(f"{UNPROVEN_REQUESTS_MAX} requests have found no block to check it by")
+
+    def record(self, hashes: Sequence[bytes], comparison: Comparison) -> None:
+        """Record the comparison of the leading ones of these blocks."""
+        right, is_mismatch = hashes[: comparison.right_blocks], comparison.is_mismatch
+        self._client.count_comparison((len(right) + is_mismatch) * self._block_tokens, is_match=not is_mismatch)
+        deviates = f"stored KV deviates by {comparison.deviation:.2f} from what this engine computes"
+        mismatch = f"{deviates}, expected at most {comparison.tolerance:.2f}"
+        with self._lock:
+            self._has_verified = True
+            if self.is_unproven and is_mismatch:
+                self._give_up(mismatch)
+                return
+            self.is_unproven &= self.has_given_up
+            self._wary_checks = WARY_CHECKS if is_mismatch else max(0, self._wary_checks - 1)
+            self._passed.update(dict.fromkeys(right))
+            while len(self._passed) > PASSED_MAX:
+                self._passed.popitem(last=False)
+        for block in right:
+            self.verdicts.record_right(block)
+        if is_mismatch:
+            self._logger.error("weft: %s: it replaces that block, and those after it", mismatch)
+            self.verdicts.record_wrong(hashes[len(right)], mismatch)
+
+    def _give_up(self, reason: str) -> None:
+        if not self.has_given_up:
+            self.has_given_up = True
+            self._logger.error("weft: the engine gives up the setting 'harmless', and has a cache of its own: %s", reason)

@@ -8,7 +8,10 @@ from typing import NamedTuple
 from weft_kv import identity
 from weft_kv._native import Identity
 from weft_kv.fingerprint import of_text
+from weft_kv.identity import Description
 from weft_kv.revision import Revision
+from weft_kv.settings import Settings
+from weft_kv.sglang.engine import Engine
 from weft_kv.sglang.ranks import Ranks
 from weft_kv.sglang.weights import Snapshot
 
@@ -23,20 +26,28 @@ class Decision(NamedTuple):
     """Whether all ranks could identify their weights."""
     changed: int
     """The last epoch in which the weights of any rank changed. KV from before it is stale."""
+    former: str | None
+    is_declared: bool
 
 
 class Agreement:
     """One rank's part in it."""
 
-    def __init__(self, ranks: Ranks, settings: Mapping[str, str], revision_file: str, *, may_inherit: bool) -> None:
+    def __init__(self, ranks: Ranks, engine: Engine, devices: Mapping[str, str], settings: Settings) -> None:
         self._ranks = ranks
+        self._engine = engine
+        self._described = {**engine.settings, **devices}
         self._settings = settings
-        self._file = revision_file
-        self._may_inherit = may_inherit
-        self._heir: str | None = None
         self._revision: Revision | None = None
         self._clears = 0
-        ranks.publish("settings", identity.digest(settings))
+        ranks.publish("settings", identity.digest(self._described))
+        ranks.publish("former settings", identity.digest(engine.former_settings))
+        ranks.publish("former weights", engine.former_checksum)
+
+    def withdraw_declaration(self) -> None:
+        """Have the next decision count all settings as they are. Only the first rank decides that."""
+        if self._revision is not None:
+            self._revision.withdraw_declaration()
 
     def poll(self, snapshot: Snapshot) -> Decision | None:
         """Return the decision for the epoch of this rank's snapshot; ``None`` while other ranks are not there."""
@@ -49,7 +60,9 @@ class Agreement:
 
     def identity_of(self, decision: Decision) -> Identity:
         """Return what this rank tells its node about the last decision."""
-        return self._revision.identity if self._revision else Identity(decision.digest, {}, may_inherit=decision.may_inherit)
+        if self._revision is not None:
+            return self._revision.identity
+        return Identity(decision.digest, {}, may_inherit=decision.may_inherit, former=decision.former)
 
     def _decide(self, own: Snapshot) -> None:
         snapshots = [Snapshot(*one) for one in self._ranks.collect("weights", self._ranks.of_model) or ()]
@@ -58,16 +71,24 @@ class Agreement:
         weights = of_text(repr([one.checksum for one in snapshots]))
         is_identified = all(one.checksum for one in snapshots)
         if self._revision is None:
-            may_inherit = self._may_inherit and is_identified and not any(one.changed for one in snapshots)
-            self._revision = Revision(self._all_settings(), weights, self._file, may_inherit=may_inherit)
-            self._heir = self._revision.digest if may_inherit else None
-        self._revision.update(weights, cleared=own.clears != self._clears)
+            may_inherit = self._engine.may_inherit and is_identified and not any(one.changed for one in snapshots)
+            described = Description(self._of_all_ranks(self._described, "settings"), self._former(snapshots))
+            self._revision = Revision(described, weights, self._settings, may_inherit=may_inherit)
+        revision = self._revision
+        revision.update(weights, cleared=own.clears != self._clears)
         self._clears = own.clears
-        digest = self._revision.digest
         changed = max(one.changed for one in snapshots)
-        self._ranks.publish("revision", Decision(own.epoch, digest, digest == self._heir, is_identified, changed))
+        decision = Decision(
+            own.epoch, revision.digest, revision.may_inherit, is_identified, changed, revision.former, revision.is_declared
+        )
+        self._ranks.publish("revision", decision)
 
-    def _all_settings(self) -> Mapping[str, str]:
-        """Other hosts have a command line and an environment of their own."""
-        digests = self._ranks.collect("settings", self._ranks.of_model) or []
-        return self._settings if len(set(digests)) == 1 else {**self._settings, "settings_of_other_ranks": of_text(repr(digests))}
+    def _former(self, snapshots: list[Snapshot]) -> Mapping[str, str]:
+        formers = self._ranks.collect("former weights", self._ranks.of_model) or []
+        checksums = [former or one.checksum for former, one in zip(formers, snapshots, strict=True)]
+        return {**self._of_all_ranks(self._engine.former_settings, "former settings"), "weights": of_text(repr(checksums))}
+
+    def _of_all_ranks(self, settings: Mapping[str, str], topic: str) -> Mapping[str, str]:
+        """Other hosts have a command line, an environment and devices of their own."""
+        digests = self._ranks.collect(topic, self._ranks.of_model) or []
+        return settings if len(set(digests)) == 1 else {**settings, "settings_of_other_ranks": of_text(repr(digests))}

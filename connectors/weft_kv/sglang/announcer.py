@@ -10,9 +10,10 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any, Final
 
-from sglang.srt.mem_cache import radix_cache, utils
+from sglang.srt.mem_cache import radix_cache
 
 from weft_kv.sglang.log import logger
+from weft_kv.sglang.page_names import names_of
 from weft_kv.sglang.pools import KV
 
 if TYPE_CHECKING:
@@ -80,9 +81,7 @@ class Announcer:
                 key = radix_cache.RadixKey.from_req(request, tokens, is_bigram=self._names_pairs)
             else:
                 key = radix_cache.RadixKey(tokens, is_bigram=self._names_pairs)
-            key = key[: len(key) // pages.page_size * pages.page_size]
-            seed = utils.storage_namespace_seed(request.extra_key, request.cache_salt or None)
-            names = utils.get_hash_str(key, seed, page_size=pages.page_size) if len(key) else []
+            names = names_of(key, request, pages.page_size)
         except Exception as error:
             self._has_failed = True
             logger.warning("weft cannot name the pages of a request, so routers need a tokenizer to find them: %r", error)

@@ -47,7 +47,7 @@ class Cache:
                     windows[pages] = max(windows.get(pages, 1), len(transfer.keys or ()))
         usable = partial(find_end, windows, keys, access.revision, time.monotonic() + self.session.settings.load_deadline)
         whole = usable(min(found.values()))
-        end = access.comparison.shorten(keys[:whole], usable) if access.comparison else whole
+        end = access.comparison.shorten(keys[:whole], access.revision, usable)
         # SGLang may not store pages that it knows to be there, and withheld ones have to come back.
         hits = {name: found.get(pages, end) if end == whole else end for name, pages in needed.items()}
         # The ranks agree on an end that all of them return. Further ranks also accept the first one's shorter hit: if they lack a
@@ -71,7 +71,7 @@ class Cache:
         loaded = pages.load(keys, indices, access.revision)
         if source == name:
             self._last_loads[pages] = (keys, indices, loaded)
-        if name == KV and access.comparison:
+        if name == KV:
             access.comparison.take(keys)
         return loaded
 
@@ -85,10 +85,10 @@ class Cache:
             # SGLang does not tell its storage how fast it computes.
             if (rate := self._misses.computed(keys)) is not None:
                 access.client.computes(rate)
-            if access.comparison:
-                access.comparison.compare(keys, indices, access.revision)
-                if not access.comparison.verifier.trusts():
-                    return 0
+            access.comparison.compare(keys, indices, access.revision)
+        # Only the first rank learns that it may not. Without its part, no page is complete.
+        if not access.comparison.verifier.may_store:
+            return 0
         return pages.store(keys, indices, access.revision)
 
     def _pages_of(self, name: str) -> Pages | None:

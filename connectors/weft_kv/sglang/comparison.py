@@ -14,9 +14,12 @@ from typing import TYPE_CHECKING, Final
 
 import torch
 
+from weft_kv import verification
 from weft_kv.deviation import deviation, tolerance
+from weft_kv.sglang.engine import Engine
 from weft_kv.sglang.pages import Pages, pieces_of
-from weft_kv.verification import TOKENS_MAX, Verifier
+from weft_kv.verification import Verifier, worst
+from weft_kv.withholding import Withholding
 
 if TYPE_CHECKING:
     from sglang.srt.mem_cache.pool_host import HostKVCache
@@ -28,30 +31,26 @@ PAGES_MAX: Final = 16384
 class Comparison:
     """The verifications of one rank under one revision. Safe from any thread."""
 
-    def __init__(self, verifier: Verifier, pages: Pages, shortest_hit: int, *, is_first: bool, is_quantised: bool) -> None:
-        """``shortest_hit``: SGLang loads no hit of fewer tokens."""
+    def __init__(self, verifier: Verifier, pages: Pages, engine: Engine, *, is_first: bool) -> None:
         self.verifier = verifier
+        self.withholding = Withholding(verifier)
         self._pages = pages
-        self._shortest = max(1, -(-shortest_hit // pages.page_size))
+        self._engine = engine
+        self._shortest = max(1, -(-engine.shortest_hit // pages.page_size))
+        """SGLang loads no hit of fewer pages."""
         self._is_first = is_first
-        self._is_quantised = is_quantised
         self._lock = threading.Lock()
         self._unloaded: OrderedDict[str, None] = OrderedDict()
 
-    def shorten(self, hit: list[str], usable: Callable[[int], int]) -> int:
+    def shorten(self, hit: list[str], revision: str | None, usable: Callable[[int], int]) -> int:
         """Return how many pages of a hit are to be loaded. ``usable`` gives the longest usable prefix within so many pages."""
         end = len(hit)
-        if end < self._shortest:
-            return end
         if self._is_first:
-            if due := self.verifier.due(end):
-                shorter = usable(end - due)
-                withheld = end - shorter if shorter >= self._shortest else end
-                if withheld == due or self.verifier.due(withheld, divisible=False):
-                    end -= withheld
-            self.verifier.count_hit(end, len(hit) - end)
+            hashes = self._pages.hashes(hit if end >= self._shortest else [], revision)
+            shorter = self.withholding.shorten(hashes, lambda most: kept if (kept := usable(most)) >= self._shortest else 0)
+            end = shorter if hashes else end
         with self._lock:
-            self._unloaded.update(dict.fromkeys(hit[-max(1, TOKENS_MAX // self._pages.page_size) :]))
+            self._unloaded.update(dict.fromkeys(hit[end:][:PAGES_MAX] if self._is_first else hit[-self.verifier.longest :]))
             while len(self._unloaded) > PAGES_MAX:
                 self._unloaded.popitem(last=False)
         return end
@@ -64,30 +63,26 @@ class Comparison:
     def compare(self, keys: list[str], indices: torch.Tensor, revision: str | None) -> None:
         """Compare those of some computed pages that could have been loaded."""
         size = self._pages.page_size
-        results = []
+        compared, results = [], []
         for position in self.take(keys):
             stored = self._pages.read(keys[position], revision)
             if stored is not None:
+                compared.append(keys[position])
                 results.append(self._compare_page(stored, indices[position * size : (position + 1) * size]))
-        if results:
-            found, allowed = _worst(results)
-            if self._is_first or found > allowed:
-                self.verifier.record(len(results), found, allowed)
+        comparison = verification.Comparison.of_blocks(results)
+        if comparison and (self._is_first or comparison.is_mismatch):
+            self.verifier.record(self._pages.hashes(compared, revision), comparison)
 
     def _compare_page(self, stored: torch.Tensor, indices: torch.Tensor) -> tuple[float, float]:
         results = []
         for pool in self._pages.pools:
+            kind = self._pages.type_of(pool)
+            limit = tolerance(kind, quantised=self._engine.is_quantised, four_bits=self._engine.has_four_bits)
             for address, size in pieces_of(pool, indices)[0]:
                 computed = torch.frombuffer((ctypes.c_uint8 * size).from_address(address), dtype=torch.uint8)
-                found = deviation(_by_layer(pool, computed), _by_layer(pool, stored[:size].clone()), pool.dtype)
-                results.append((found, tolerance(pool.dtype, quantised=self._is_quantised)))
+                results.append((deviation(_by_layer(pool, computed), _by_layer(pool, stored[:size].clone()), kind), limit))
                 stored = stored[size:]
-        return _worst(results)
-
-
-def _worst(results: list[tuple[float, float]]) -> tuple[float, float]:
-    """Of deviations with their tolerances."""
-    return max(results, key=lambda result: result[0] / result[1])
+        return worst(results)
 
 
 def _by_layer(pool: HostKVCache, piece: torch.Tensor) -> torch.Tensor:

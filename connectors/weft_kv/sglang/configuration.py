@@ -6,6 +6,7 @@ import os
 from typing import Any, Final
 
 import sglang
+import torch
 from sglang.srt.environ import envs
 from sglang.srt.runtime_context import get_context
 
@@ -70,18 +71,77 @@ ENVIRONMENT: Final = {
     "concerns logs and probes": "env.SGLANG_LOG_* env.SGLANG_LOGGING_* env.SGLANG_OTLP_* env.*_METRICS_* env.*_HEALTH_*",
 }
 
-HARMLESS: Final = HarmlessSettings(ARGUMENTS | MODEL | ENVIRONMENT)
+FORMERLY_HARMLESS: Final = HarmlessSettings(ARGUMENTS, MODEL, ENVIRONMENT)
+"""Those of release 48ee7d3d. They must not change: the former digest is made without them."""
+
+FURTHER: Final = {
+    "allow or prepare what counts by its result": """
+        trust_remote_code checkpoint_prepare_on_startup checkpoint_engine_wait_weights_before_ready model_loader_extra_config
+        enable_lora enable_lora_overlap_loading lora_backend max_lora_chunk_size lora_strict_loading""",
+    "move experts, and tokens to them": """
+        moe_a2a_backend deepep_mode deepep_v2_mode deepep_config enable_eplb eplb_* ep_dispatch_algorithm expert_distribution_*
+        expert_balancedness_report_mode speculative_moe_a2a_backend env.SGLANG_DEEPEP_NUM_* env.SGLANG_DEEPEP_*_SMS""",
+    "choose or tune kernels, which changes only the rounding; weights that a kernel converts have another checksum": """
+        *moe_runner_backend* *gemm_runner_backend bf16_gemm_backend mm_attention_backend triton_attention_* enable_torch_compile*
+        disable_flashinfer_autotune flashinfer_autotune_skip_ops enable_two_batch_overlap enable_single_batch_overlap tbo_*
+        enable_p2p_check pre_warm_nccl disable_custom_all_reduce enable_mscclpp enable_nccl_nvls enable_*symm_mem
+        *allreduce_fusion* enable_cudagraph_gc env.SGLANG_ENABLE_JIT_DEEPGEMM env.SGLANG_JIT_DEEPGEMM_* env.*_TORCH_COMPILE
+        env.SGLANG_ENABLE_SPEC_V2 mm_feature_transport env.SGLANG_USE_CUDA_IPC_TRANSPORT""",
+    "decide how many tokens are guessed, and which are accepted": """
+        speculative_num_steps speculative_num_draft_tokens speculative_eagle_topk speculative_adaptive* speculative_use_*""",
+    "name an image": "env.SGLANG_VERSION env.SGLANG_IMAGE_TAG env.SGLANG_BUILD_*",
+    "only observe": "debug_* enable_profile_cuda_graph enable_layerwise_nvtx_marker spec_trace_dir kv_canary*",
+}
+"""From SGLang's cookbook (7b5bd9c), and llm-d's guide for prefill and decode (be6a83c3)."""
+
+HARMLESS: Final = HarmlessSettings(
+    ARGUMENTS, MODEL, ENVIRONMENT, FURTHER, {"counts as runs_remote_code": "models.?.trust_remote_code"}
+)
 
 
 def settings_of(runners: list[Any]) -> dict[str, str]:
     """Return the settings that count in this rank. ``runners``: those of the model and of its draft models."""
+    environment = {name: _resolved(name, text) for name, text in _variables().items()}
+    modules = {type(layer).__module__ for runner in runners for layer in runner.model.modules()}
+    is_remote = any(name.startswith("transformers_modules") for name in modules)
+    return describe(_configuration(runners) | {"env": environment, "runs_remote_code": is_remote or None}, HARMLESS)
+
+
+def former_settings_of(runners: list[Any]) -> dict[str, str]:
+    """Return the settings that release 48ee7d3d has counted."""
+    return describe(_configuration(runners) | {"env": _variables()}, FORMERLY_HARMLESS)
+
+
+def device() -> dict[str, str]:
+    """Return the kind of device, which decides what KV of less than 16 bits means."""
+    if not torch.cuda.is_available():
+        return {"device_kind": "no GPU"}
+    major, minor = torch.cuda.get_device_capability()
+    return {"device_kind": f"{'rocm' if torch.version.hip else 'cuda'} {major}.{minor}"}
+
+
+def _configuration(runners: list[Any]) -> dict[str, object]:
     layers = [layer for runner in runners for layer in runner.model.modules()]
-    configuration = {
+    return {
         **get_context().resolved_server_args_dict(),
         "sglang": sglang.__version__,
         "models": [runner.model_config for runner in runners],
         # Some models scale their rotary embedding by the length of the context.
         "rotary_positions": {getattr(one, "max_position_embeddings", None) for one in layers if "Rotary" in type(one).__name__},
-        "env": {name: value for name, value in os.environ.items() if name.startswith(("SGLANG_", "SGL_")) or hasattr(envs, name)},
     }
-    return describe(configuration, HARMLESS)
+
+
+def _variables() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if name.startswith(("SGLANG_", "SGL_")) or hasattr(envs, name)}
+
+
+def _resolved(name: str, text: str) -> object:
+    """Return what SGLang makes of a variable; ``None`` if that is its default."""
+    variable: Any = getattr(envs, name, None)
+    if not hasattr(variable, "default"):
+        return text
+    try:
+        value = variable.get()
+    except ValueError:
+        return text
+    return None if value == (variable.default() if callable(variable.default) else variable.default) else repr(value)

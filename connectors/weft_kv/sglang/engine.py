@@ -8,7 +8,8 @@ from typing import Any, Self
 
 from sglang.srt.runtime_context import get_context, get_parallel, get_server_args
 
-from weft_kv.sglang import configuration
+from weft_kv.deviation import FOUR_BIT_ACTIVATIONS
+from weft_kv.sglang import configuration, loaded
 from weft_kv.sglang.scheduler import runners_of
 from weft_kv.sglang.unsupported import UnsupportedError
 
@@ -20,8 +21,15 @@ class Engine:
     arguments: Any = None
     """As they were given, before SGLang resolved them."""
     settings: dict[str, str] = field(default_factory=dict)
+    former_settings: dict[str, str] = field(default_factory=dict)
+    former_checksum: str | None = None
+    """That of the weights with release 48ee7d3d, if it is another one."""
     may_inherit: bool = False
     is_quantised: bool = False
+    has_four_bits: bool = False
+    """Whether it may round its activations to 4 bits."""
+    cache_type: Any = None
+    """That of its KV, which its pools declare as integers if it has 8 bits."""
     host: str = ""
     data_rank: int | None = None
     sources: dict[str, str] = field(default_factory=dict)
@@ -52,6 +60,10 @@ class Engine:
         return cls(
             arguments=get_server_args(),
             settings=configuration.settings_of(runners),
+            former_settings=configuration.former_settings_of(runners),
+            former_checksum=_former_checksum(runners) if resolved.get("enable_lora") else None,
+            has_four_bits=any(FOUR_BIT_ACTIVATIONS.search(str(runner.model_config.quantization)) for runner in runners),
+            cache_type=getattr(runners[0], "kv_cache_dtype", None),
             # An engine that attaches later may no longer have the weights that its contract names.
             may_inherit=scheduler.is_initializing and not is_dummy,
             is_quantised=any(runner.model_config.quantization for runner in runners),
@@ -64,6 +76,13 @@ class Engine:
             device_tokens=scheduler.max_total_num_tokens,
             names_pairs=scheduler.spec_algorithm.is_eagle(),
         )
+
+
+def _former_checksum(runners: list[Any]) -> str | None:
+    try:
+        return loaded.formerly_of_models(runner.model for runner in runners)
+    except loaded.UnreadableError:
+        return None
 
 
 def data_rank() -> int | None:

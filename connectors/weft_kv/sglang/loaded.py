@@ -24,7 +24,20 @@ class UnreadableError(Exception):
 
 def of_models(models: Iterable[torch.nn.Module]) -> str:
     """Return the checksum of this rank's part of some models."""
+    return checksum.of_tensors(tensors_of(models))
+
+
+def formerly_of_models(models: Iterable[torch.nn.Module]) -> str:
+    """Return the checksum of release 48ee7d3d, which differs only if adapters are allowed."""
     return checksum.of_tensors(one for model in models for name, layer in model.named_modules() for one in _weights(name, layer))
+
+
+def tensors_of(models: Iterable[torch.nn.Module]) -> Iterator[tuple[str, torch.Tensor]]:
+    """Yield the weights of some models. With adapters allowed, SGLang wraps layers, and the wrappers refer to their weights."""
+    for model in models:
+        for name, layer in model.named_modules():
+            if not hasattr(layer, "base_layer"):
+                yield from _weights(name.replace(".base_layer", ""), layer)
 
 
 def of_adapter(adapter: torch.nn.Module) -> str:

@@ -6,11 +6,13 @@ import ctypes
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 import torch
 
 from weft_kv._native import BlockHasher, Client, Stored
+from weft_kv.finite import layouts_of
 from weft_kv.settings import Settings
 from weft_kv.sglang.contract import Placement
 from weft_kv.tails import slot_hash
@@ -26,8 +28,16 @@ class Pages:
     """A rank's part of the pages of a group, by SGLang's own page hashes. A ``revision`` of ``None`` is the contract's."""
 
     def __init__(
-        self, client: Client, placement: Placement, pools: Sequence[HostKVCache], settings: Settings, counts: Counter[str]
+        self,
+        client: Client,
+        placement: Placement,
+        pools: Sequence[HostKVCache],
+        settings: Settings,
+        counts: Counter[str],
+        cache_type: torch.dtype | None = None,
     ) -> None:
+        """``cache_type``: that of the engine's KV."""
+        self._cache_type = cache_type
         self.client = client
         self.pools = pools
         self.page_size: int = pools[0].page_size
@@ -38,6 +48,11 @@ class Pages:
         self._slot_bytes = placement.contract.rank_bytes(placement.rank)
         self._width = 1
         """Slots of a page."""
+
+    def type_of(self, pool: HostKVCache) -> torch.dtype:
+        """Return the type of a pool's numbers. Only those of plain attention with 8 bits are known to have no scales between."""
+        is_fp8 = str(self._cache_type).startswith("torch.float8") and pool is self.pools[0]
+        return self._cache_type if is_fp8 and type(pool).__name__ == "MHATokenToKVPoolHost" else pool.dtype
 
     def find(self, keys: list[str], revision: str | None, client: Client | None = None) -> int:
         """Count the leading pages that the node has, after it fetched what other nodes have."""
@@ -90,7 +105,13 @@ class Pages:
         return self.client.load_pieces(hashes, [piece for page in pages for piece in page], self._settings.load_deadline)
 
     def _store(self, hashes: list[bytes], pages: list[Pieces]) -> Stored:
-        return self.client.store_pieces(hashes, [piece for page in pages for piece in page])
+        return self._finite_only.store_pieces(hashes, [piece for page in pages for piece in page])
+
+    @cached_property
+    def _finite_only(self) -> Client:
+        """Looks at the first pool. Further ones may have pages that SGLang has not written, such as those of a draft model."""
+        size = sum(size for _, size in pieces_of(self.pools[0], torch.arange(self.page_size))[0])
+        return self.client.with_numbers(layouts_of([[(0, size, self.type_of(self.pools[0]))]]))
 
     def _rows(self, pages: int) -> torch.Tensor:
         return torch.zeros(pages, self._width * self._slot_bytes, dtype=torch.uint8, device="cpu")

@@ -9,9 +9,11 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
+from weft_kv.experts import MovableExperts
 from weft_kv.sglang import loaded
 from weft_kv.sglang.hooks import Hooks
 from weft_kv.sglang.namespaces import Namespaces
+from weft_kv.sglang.ranks import Ranks
 from weft_kv.sglang.transfers import NEEDS_IDLE, end_transfers
 from weft_kv.sglang.unsupported import UnsupportedError
 from weft_kv.sglang.weights import Weights
@@ -43,9 +45,11 @@ def runners_of(scheduler: Any) -> list[Any]:
 class Observer:
     """The hooks in one rank's scheduler. They stay if weft turns off, so that all ranks go on giving requests the same keys."""
 
-    def __init__(self, scheduler: Any, hooks: Hooks, nonce: str, revision: str) -> None:
+    def __init__(self, scheduler: Any, hooks: Hooks, ranks: Ranks, revision: str) -> None:
         self._scheduler = scheduler
-        self._namespaces = Namespaces(scheduler, nonce)
+        self._ranks = ranks
+        self._started: MovableExperts | None = None
+        self._namespaces = Namespaces(scheduler, ranks.nonce)
         self.on_request: Callable[[Any, str | None], None] | None = None
         """Gets each request, and its reason for not being shared. ``None`` while weft is off."""
         self.weights = Weights(self._checksum, revision, has_computed=scheduler.forward_ct > 0)
@@ -56,7 +60,19 @@ class Observer:
         hooks.add(scheduler.tree_cache, "reset", after=self.weights.empty_cache)
 
     def _checksum(self) -> str:
-        return loaded.of_models(runner.model for runner in runners_of(self._scheduler))
+        models = [runner.model for runner in runners_of(self._scheduler)]
+        if not self._scheduler.server_args.enable_eplb:
+            return loaded.of_models(models)
+        experts = {str(layer): tensors for layer, tensors in getattr(models[0], "routed_experts_weights_of_layer", {}).items()}
+        if self._started is None:
+            self._started = MovableExperts(loaded.tensors_of(models), experts, loaded.of_models(models))
+            self._ranks.publish("experts", self._started.own)
+        elif not self._started.are_only_moved(loaded.tensors_of(models), experts, self._experts_of_all_ranks):
+            return loaded.of_models(models)
+        return self._started.whole
+
+    def _experts_of_all_ranks(self) -> list[str]:
+        return [expert for of_rank in self._ranks.collect("experts", self._ranks.of_model) or () for expert in of_rank]
 
     def _before_message(self, *arguments: Any) -> None:
         for message in arguments:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from weft_kv._native import Client, Identity
 from weft_kv.attachment import attach, endpoint_of
 from weft_kv.settings import Settings
-from weft_kv.sglang import contract
+from weft_kv.sglang import configuration, contract
 from weft_kv.sglang.agreement import Agreement, Decision
 from weft_kv.sglang.comparison import Comparison
 from weft_kv.sglang.engine import Engine
@@ -37,6 +37,9 @@ RANKS_WAIT: Final = 1800.0
 POLL_SECONDS: Final = 0.005
 """Shortest pause between two questions to other ranks. It grows with the wait, up to a second."""
 
+DECLARED_POLL_SECONDS: Final = 0.25
+"""Pause between two questions while the engine has its identity by a declaration."""
+
 
 class Access(NamedTuple):
     """What a rank needs to load and store pages."""
@@ -44,7 +47,7 @@ class Access(NamedTuple):
     client: Client
     """In the first rank that of the engine, whose lookups the node counts."""
     revision: str | None
-    comparison: Comparison | None
+    comparison: Comparison
 
 
 class Session:
@@ -82,7 +85,8 @@ class Session:
         model = contract.model_of(config, engine.arguments, getattr(pools[KV], "storage_format_tag", None), settings)
         ranks.publish("model", model._replace(layout=f"{model.layout}:next1") if engine.names_pairs else model)
         ranks.publish("shape", RankShape(engine.host, self.shapes))
-        self._agreement = Agreement(ranks, engine.settings, settings.revision_file, may_inherit=engine.may_inherit)
+        is_packed = any(getattr(getattr(pool, "dtype", None), "itemsize", 0) == 1 for pool in pools.values())
+        self._agreement = Agreement(ranks, engine, configuration.device() if is_packed else {}, settings)
 
     def start(self, on_error: Callable[[str, Exception], None]) -> None:
         """Attach in the background."""
@@ -95,11 +99,13 @@ class Session:
             if wait and self._awaited != epoch and not self._condition.wait_for(self._current, self.settings.deadline):
                 self._awaited = epoch
             decision = self._current()
-            if decision is None or self._obstacle(decision) or (self._comparison and not self._comparison.verifier.trusts()):
+            if decision is None or self._obstacle(decision) or (comparison := self._comparison) is None:
                 return None
+            comparison.verifier.verdicts.refresh()
             client = self._clients[0]
-            inherits = client.inherits
-            return None if inherits is None else Access(client, None if inherits else decision.digest, self._comparison)
+            if (inherits := client.inherits) is None or not comparison.verifier.may_load:
+                return None
+            return Access(client, None if inherits else client.inherited or decision.digest, comparison)
 
     def count_request(self, reason: str | None) -> None:
         """Count a request if its pages are not shared, for its own reason or that of the engine. Does not wait."""
@@ -142,8 +148,11 @@ class Session:
                     self._adopt(decision)
                     self._count()
                     self._condition.notify_all()
-                self.weights.has_news.wait()
-                self.weights.has_news.clear()
+                # The first rank may give a declaration up at any time, and the others have to follow.
+                if self.weights.has_news.wait(DECLARED_POLL_SECONDS if decision.is_declared else None):
+                    self.weights.has_news.clear()
+                if self._comparison is not None and self._comparison.verifier.has_given_up:
+                    self._agreement.withdraw_declaration()
         except Exception as error:
             on_error("identifying the engine", error)
 
@@ -167,17 +176,15 @@ class Session:
                 self._clients[0].identify(identity)
             else:
                 self._attach(identity)
-            self._comparison = self._new_comparison() if self.settings.verify_share else None
-        self._decision = decision
-        if self._obstacle(decision) == "stale_cache":
+            self._comparison = self._new_comparison(is_unproven=decision.is_declared and self.is_first)
+        is_new, self._decision = decision != self._decision, decision
+        if is_new and self._obstacle(decision) == "stale_cache":
             logger.warning("weft neither loads nor stores until /flush_cache: SGLang's cache may have KV of other weights")
 
-    def _new_comparison(self) -> Comparison:
+    def _new_comparison(self, *, is_unproven: bool) -> Comparison:
         block = self.pages[KV]
-        verifier = Verifier(self._clients[0], self.settings.verify_share, block.page_size, logger)
-        return Comparison(
-            verifier, block, self._engine.shortest_hit, is_first=self.is_first, is_quantised=self._engine.is_quantised
-        )
+        verifier = Verifier(self._clients[0], self.settings.verify_share, block.page_size, logger, is_unproven=is_unproven)
+        return Comparison(verifier, block, self._engine, is_first=self.is_first)
 
     def _attach(self, identity: Identity) -> None:
         # Every rank has published these before its weights.
@@ -194,7 +201,14 @@ class Session:
                 pages: Pages = TailPages(self.pages[KV], pools, group.slots_of(rank))
             else:
                 placement = contract.Model(*described).place(group, groups, shapes, rank)
-                pages = Pages(self._connect(group.name, placement, identity), placement, pools, self.settings, self._counts)
+                pages = Pages(
+                    self._connect(group.name, placement, identity),
+                    placement,
+                    pools,
+                    self.settings,
+                    self._counts,
+                    self._engine.cache_type,
+                )
             self.pages |= dict.fromkeys(group.pools, pages)
 
     def _connect(self, name: str, placement: contract.Placement, identity: Identity) -> Client:

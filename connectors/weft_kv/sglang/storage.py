@@ -182,10 +182,11 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
             return
         settings = Settings.read(self._extra())
         if self._scheduler is not None:
-            self._observer = Observer(self._scheduler, self._hooks, ranks.nonce, settings.revision)
+            self._observer = Observer(self._scheduler, self._hooks, ranks, settings.revision)
 
         from weft_kv.sglang.announcer import Announcer
         from weft_kv.sglang.cache import Cache
+        from weft_kv.sglang.detours import Detours
         from weft_kv.sglang.engine import Engine
         from weft_kv.sglang.session import Session
 
@@ -195,6 +196,8 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         self._cache = Cache(session)
         if self._observer:
             announcer = Announcer(self._scheduler, session, self._hooks, names_pairs=engine.names_pairs)
+            if session.is_first:
+                Detours(self._scheduler, session, self._hooks, names_pairs=engine.names_pairs)
 
             def on_request(request: Any, reason: str | None) -> None:
                 session.count_request(reason)

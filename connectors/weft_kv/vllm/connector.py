@@ -141,6 +141,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         self._given = names.placed(self._given, names.data_rank_of(self._vllm_config), owner=self)
         self._core.before_standstill(self._give_back)
         self._scheduler = start.engine(self._core, self._vllm_config, kv_cache_manager, Settings.read(self._given))
+        self._core.before_resets(self._abort_probes)
         self._core.before_exit(self._scheduler.give_back)
 
     @hook()
@@ -166,6 +167,23 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
             self._core.scheduler.defer_block_free = False
         if half := self._active:
             half.queue.check()
+            self._core.before_steps(self._add_probes)
+            self._core.after_steps(self._drop_outputs_of_probes)
+
+    @hook()
+    def _add_probes(self) -> None:
+        if half := self._active:
+            half.probes.before_step()
+
+    @hook()
+    def _abort_probes(self) -> None:
+        if self._scheduler is not None:
+            self._scheduler.probes.abort_all()
+
+    @hook()
+    def _drop_outputs_of_probes(self, outputs: object) -> None:
+        if self._scheduler is not None:
+            self._scheduler.probes.drop_outputs(outputs)
 
     @hook(lambda: False)
     def may_load_async(self, request: Request) -> bool:

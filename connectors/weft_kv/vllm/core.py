@@ -127,6 +127,29 @@ class Core:
         """Call a function before each further step is scheduled."""
         _precede(self.scheduler, "schedule", prepare)
 
+    def before_resets(self, prepare: Callable[[], None]) -> None:
+        """Call a function before each reset of the prefix cache, even one that running requests will prevent."""
+        _precede(self._core, "reset_prefix_cache", prepare)
+
+    def before_requests(self, prepare: Callable[[Any], None]) -> None:
+        """Pass each further request to a function, before the scheduler and its connectors see it."""
+
+        def add_request(call: Callable[..., object], request: object, *args: object, **kwargs: object) -> object:
+            prepare(request)
+            return call(request, *args, **kwargs)
+
+        _wrap(self._core, "add_request", add_request)
+
+    def after_steps(self, change: Callable[[Any], None]) -> None:
+        """Pass the outputs of each further step to a function, before the clients get them."""
+
+        def update_from_output(call: Callable[..., object], *args: object, **kwargs: object) -> object:
+            outputs = call(*args, **kwargs)
+            change(outputs)
+            return outputs
+
+        _wrap(self.scheduler, "update_from_output", update_from_output)
+
 
 @dataclass(frozen=True, slots=True)
 class _Failure:

@@ -12,6 +12,7 @@ from typing import Any, Final
 import torch
 
 from weft_kv import checksum, repacked
+from weft_kv.experts import MovableExperts
 from weft_kv.fingerprint import of_text
 from weft_kv.vllm.core import UnsupportedError
 
@@ -21,12 +22,38 @@ EXCHANGE_WAIT: Final = timedelta(seconds=60)
 _ADAPTERS: Final[weakref.WeakKeyDictionary[Any, str]] = weakref.WeakKeyDictionary()
 """Checksums of loaded adapters. One that is loaded again is another object."""
 
+_STARTED: Final[weakref.WeakKeyDictionary[Any, MovableExperts]] = weakref.WeakKeyDictionary()
+"""For a model whose experts are balanced."""
+
 
 def weights_checksum(worker: Any) -> str:
-    """Return the checksum of this rank's part of the model, and of its draft model."""
+    """Return the checksum of this rank's part of the model, and of its draft model. Moved experts do not change it."""
+    # With adapters allowed, vLLM wraps layers.
+    layers = [(name.replace(".base_layer", ""), layer) for name, layer in _layers(worker)]
+    if not worker.vllm_config.parallel_config.enable_eplb:
+        return _checksum(layers)
+    experts = {name: list(layer.get_expert_weights()) for name, layer in layers if hasattr(layer, "get_expert_weights")}
+    if (started := _STARTED.get(worker.get_model())) is None:
+        started = _STARTED[worker.get_model()] = MovableExperts(_weights(layers), experts, _checksum(layers))
+        if torch.distributed.is_initialized():
+            _store().set(f"weft/experts/{torch.distributed.get_rank()}", " ".join(started.own))
+        return started.whole
+    is_unchanged = started.are_only_moved(_weights(layers), experts, lambda: started.own + _experts_of_all_ranks())
+    return started.whole if is_unchanged else _checksum(layers)
+
+
+def former_weights_checksum(worker: Any) -> str:
+    """Return the checksum of release 48ee7d3d, which differs only if adapters are allowed."""
+    return _checksum(_layers(worker))
+
+
+def _layers(worker: Any) -> list[tuple[str, torch.nn.Module]]:
     draft = worker.get_draft_model() if worker.vllm_config.speculative_config is not None else None
     models = [worker.get_model(), *([] if draft is None else [draft])]
-    layers = [(name, layer) for model in models for name, layer in model.named_modules()]
+    return [(name, layer) for model in models for name, layer in model.named_modules()]
+
+
+def _checksum(layers: list[tuple[str, torch.nn.Module]]) -> str:
     for name, layer in layers:
         if _may_hide_weights(layer) and layer not in repacked.CHECKSUMS:
             message = f"a kernel has taken the weights of {name}, unseen by weft's plugin: add 'weft' to VLLM_PLUGINS"
@@ -35,14 +62,25 @@ def weights_checksum(worker: Any) -> str:
     return of_text(f"{checksum.of_tensors(_weights(layers))} {taken}")
 
 
-def exchange_checksums(worker: Any, own: str) -> str:
+def _experts_of_all_ranks() -> list[str]:
+    keys = [
+        f"weft/experts/{rank}" for rank in range(torch.distributed.get_world_size() if torch.distributed.is_initialized() else 0)
+    ]
+    return [expert for key in keys if _store().check([key]) for expert in _store().get(key).decode().split()]
+
+
+def _store() -> Any:
+    return torch.distributed.distributed_c10d._get_default_store()  # noqa: SLF001 - it has no public name
+
+
+def exchange_checksums(worker: Any, own: str, topic: str) -> str:
     """Return a checksum over all engines that have the experts of one model. ``own``: that of this engine.
 
     A collective operation would hang if weft is off in one of them, so they meet in torch's store.
     """
     parallel = worker.vllm_config.parallel_config
-    store = torch.distributed.distributed_c10d._get_default_store()  # noqa: SLF001 - it has no public name
-    keys = [f"weft/weights/{engine}" for engine in range(parallel.data_parallel_size)]
+    store = _store()
+    keys = [f"weft/{topic}/{engine}" for engine in range(parallel.data_parallel_size)]
     store.set(keys[parallel.data_parallel_rank], own)
     store.wait(keys, EXCHANGE_WAIT)
     return of_text(repr([store.get(key) for key in keys]))

@@ -7,6 +7,7 @@ from typing import Self
 
 from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorMetadata, KVConnectorWorkerMetadata
 
+from weft_kv.verification import Comparison
 from weft_kv.vllm.plan import Run
 
 
@@ -70,19 +71,6 @@ class Orders(KVConnectorMetadata):  # type: ignore[misc]  # vLLM has no types he
     """Numbers of earlier orders."""
     idle: bool = False
     """Whether the engine has nothing to compute."""
-
-
-@dataclass(frozen=True, slots=True)
-class Comparison:
-    """How far computed blocks were from the stored ones (``weft_kv.deviation``)."""
-
-    blocks: int
-    deviation: float
-    tolerance: float
-
-    def severity(self) -> float:
-        """Return a number that is above 1 for a mismatch."""
-        return self.deviation / self.tolerance
 
 
 @dataclass(slots=True)

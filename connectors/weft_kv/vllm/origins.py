@@ -27,12 +27,12 @@ class Origin:
     """What a request's KV is computed from."""
 
     revision: str
+    own_digest: str
+    """See ``Revision.own_digest``."""
     adapter: str
     """Checksum of the adapter; empty for none."""
     media: tuple[str, ...]
     """Digest of each of the request's ``mm_features``."""
-    scope: str | None
-    """Which blocks a failed verification discredits (``Verifier``)."""
     has_stale_media: bool
     """Whether vLLM's encoder cache may have something else for one of the media."""
 
@@ -84,11 +84,13 @@ class Origins:
         """Return the origin of a request; ``None`` if it has to bypass weft."""
         lora = request.lora_request
         self.refresh([lora] if lora else [])
-        revision, adapter = self._weights.revision.digest, self._adapters.checksum(lora)
+        revision, adapter = self._weights.revision, self._adapters.checksum(lora)
         digests = [media.digest_of(feature) for feature in request.mm_features]
         are_fresh = [
             # The identifier differs from the hash if the adapter changes the encoder.
-            self._in_encoder_cache.record(one.identifier, (revision, digest, one.identifier != one.mm_hash and adapter))
+            self._in_encoder_cache.record(
+                one.identifier, (revision.own_digest, digest, one.identifier != one.mm_hash and adapter)
+            )
             for one, digest in zip(request.mm_features, digests, strict=True)
         ]
         if self._settings.require_salt and not request.cache_salt:
@@ -103,8 +105,7 @@ class Origins:
         if reason := next((reason for reason, applies in unidentified.items() if applies), None):
             self.client.count_unidentified(reason)
             return None
-        scope = f"adapter {lora.lora_name!r}" if lora else "prompts with media" if digests else None
-        return Origin(revision, adapter or "", tuple(filter(None, digests)), scope, not all(are_fresh))
+        return Origin(revision.digest, revision.own_digest, adapter or "", tuple(filter(None, digests)), not all(are_fresh))
 
     def hasher(self, origin: Origin, salt: str = "") -> BlockHasher | None:
         """Return the hasher of an origin that holds; ``None`` until the node has answered."""
@@ -112,7 +113,7 @@ class Origins:
 
     def present_hasher(self) -> BlockHasher | None:
         """Return the hasher of plain prompts under the last known weights; ``None`` if the engine would load no such block."""
-        if self._weights.is_cleared or not self.verifier.trusts(None):
+        if self._weights.is_cleared or not self.verifier.may_load:
             return None
         return self._weights.revision.hasher(self.client, self._contract)
 
@@ -124,11 +125,11 @@ class Origins:
 
     def is_current(self, origin: Origin) -> bool:
         """Whether cached KV of this origin may be saved. A call that puts the weights in doubt may have discarded it, too."""
-        return self._weights.is_known and origin.revision == self._weights.revision.digest and self.verifier.trusts(origin.scope)
+        return self._weights.is_known and origin.revision == self._weights.revision.digest and self.verifier.may_store
 
     def admit(self, request: Request, origin: Origin, *, has_own_hit: bool) -> bool:
         """A request gets blocks in the engine's cache. Returns whether they are certain to be of its origin."""
-        is_fresh = self._in_prefix_cache.record(_name(request.lora_request), (origin.revision, origin.adapter))
+        is_fresh = self._in_prefix_cache.record(_name(request.lora_request), (origin.own_digest, origin.adapter))
         if origin.has_stale_media or (has_own_hit and not is_fresh):
             self.client.count_unidentified("stale_cache")
             return False
@@ -146,7 +147,7 @@ class Origins:
         self.refresh(loras.values())
         self._adapters.step_begins(loras.values())
         for lora in (None, *loras.values()):
-            self._in_prefix_cache.record(_name(lora), (self._weights.revision.digest, self._adapters.checksum(lora)))
+            self._in_prefix_cache.record(_name(lora), (self._weights.revision.own_digest, self._adapters.checksum(lora)))
         before = self._of_last_step
         self._of_last_step = self._weights.is_known, self._weights.revision.digest, self._adapters.checksums
         return before != self._of_last_step
@@ -161,13 +162,17 @@ class Origins:
 
     def refresh(self, loras: Collection[LoRARequest]) -> None:
         """Read what is in doubt of the weights, and of these adapters. The engine is about to compute with them."""
-        if self._weights.refresh():
+        if self.verifier.has_given_up:
+            self._weights.revision.withdraw_declaration()
+        if self._weights.refresh() or self.verifier.has_given_up:
             self.client.identify(self._weights.revision.identity)
             self.verifier = self._new_verifier()
+        self.verifier.verdicts.refresh()
         self._adapters.read(loras)
 
     def _new_verifier(self) -> Verifier:
-        return Verifier(self.client, self._settings.verify_share, self._contract.block_tokens, logger)
+        share, is_declared = self._settings.verify_share, self._weights.revision.is_declared
+        return Verifier(self.client, share, self._contract.block_tokens, logger, is_unproven=is_declared)
 
     def _called(self, method: str) -> None:
         self._weights.called(method)

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from weft_kv._native import Client, Lookup, Permit, Stored
     from weft_kv.settings import Settings
     from weft_kv.vllm.layers import Layer
+    from weft_kv.vllm.numbers import SlotNumbers
     from weft_kv.vllm.orders import Transfer
     from weft_kv.vllm.plan import RankPlan, Run
     from weft_kv.vllm.rows import DeviceRows, Rows
@@ -34,10 +35,13 @@ class Pages:
     The slots of a transfer are in the order of its blocks, and for each block in the order of the plan.
     """
 
-    def __init__(self, views: Mapping[Layer, torch.Tensor], plan: RankPlan, settings: Settings) -> None:
+    def __init__(
+        self, views: Mapping[Layer, torch.Tensor], plan: RankPlan, settings: Settings, numbers: SlotNumbers | None = None
+    ) -> None:
         # torch cannot index the types of eight bits that are floats.
         self._views = {layer: view.view(torch.uint8) if view.itemsize == 1 else view for layer, view in views.items()}
         self.plan = plan
+        self._numbers = numbers
         self.streams = Streams(next(iter(views.values())).device)
         self._staging = staging.take(self.streams.device)
         self._settings = settings
@@ -57,6 +61,10 @@ class Pages:
         settings = self._settings
         return DeviceCopies.of(self._views, self.plan, self.streams, settings.pinned_bytes) if settings.device_copies else None
 
+    def finite_only(self, client: Client, transfer: Transfer, first: int = 0) -> Client:
+        """Return a client that stores no NaN or infinity, for a transfer's slots from this one on."""
+        return client if self._numbers is None else self._numbers.client(client, transfer.section, first)
+
     def store(
         self,
         client: Client,
@@ -73,7 +81,7 @@ class Pages:
                 for view, numbers, part in self._parts(self._outgoing.bytes[: len(batch)], transfer, begin):
                     part.copy_(view.index_select(0, numbers.pages).view(torch.uint8).reshape(part.shape))
                 self.streams.settle()
-            done = self._outgoing.store(client, batch)
+            done = self._outgoing.store(self.finite_only(client, transfer, begin), batch)
             yield done
             if done.refused:
                 # No lookup gets past a missing block.

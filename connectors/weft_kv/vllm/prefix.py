@@ -5,18 +5,23 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING
 
+from weft_kv.verdicts import detour
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from vllm.v1.request import Request
 
     from weft_kv._native import BlockHasher
+    from weft_kv.verdicts import Verdicts
 
 
 class Prefix:
     """Hashes of a request's full blocks. They grow with its tokens."""
 
-    def __init__(self, request: Request, hasher: BlockHasher, block_tokens: int, media: Sequence[str], lookahead: int) -> None:
+    def __init__(
+        self, request: Request, hasher: BlockHasher, block_tokens: int, media: Sequence[str], lookahead: int, verdicts: Verdicts
+    ) -> None:
         """``media``: digests of the request's. ``lookahead``: tokens after a block from which a draft model computes its end."""
         self.request = request
         self._hasher = hasher
@@ -24,6 +29,19 @@ class Prefix:
         self._media = [(feature.mm_position, digest) for feature, digest in zip(request.mm_features, media, strict=True)]
         self._lookahead = lookahead
         self._hashes: list[bytes] = []
+        self._verdicts = verdicts
+        self._wrong = verdicts.wrong
+        self.detours: dict[int, bytes] = {}
+        """The blocks that have one, by position."""
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the same blocks are wrong as when it was made."""
+        return self._wrong is self._verdicts.wrong
+
+    def tokens_for(self, blocks: int) -> int:
+        """Return the length of the shortest prompt that can load so many blocks."""
+        return blocks * self._tokens + max(1, self._lookahead)
 
     @property
     def owner(self) -> bytes:
@@ -51,10 +69,16 @@ class Prefix:
     def hashed(self, count: int) -> list[bytes]:
         """As ``first``, but no copy, which would take longer than a step's other work: further hashes may follow."""
         have = len(self._hashes)
-        if count > have:
+        while count > have:
             tokens = self.request.all_token_ids[have * self._tokens : count * self._tokens]
             parent = self._hashes[-1] if have else None
             self._hashes += self._hasher.hash(tokens, before=have, parent=parent, extra=self._extra(have, count))
+            if (wrong := self._verdicts.first_wrong(self._hashes, have)) is None:
+                break
+            del self._hashes[wrong + 1 :]
+            while self._verdicts.first_wrong(self._hashes, wrong) is not None:
+                self._hashes[wrong] = self.detours[wrong] = detour(self._hashes[wrong])
+            have = wrong + 1
         return self._hashes
 
     def _extra(self, first: int, end: int) -> dict[int, list[bytes]]:

@@ -16,7 +16,7 @@ from weft_kv.vllm import versions
 from weft_kv.vllm.core import Core
 
 USED: Final = """requests running waiting kv_holding_waiting finished_recving_kv_req_ids max_num_active_reqs pause_state
-_inflight_prefills _update_from_kv_xfer_finished""".split()  # noqa: SIM905
+add_request finish_requests has_unfinished_requests _inflight_prefills _update_from_kv_xfer_finished""".split()  # noqa: SIM905
 """Members of the scheduler. They are checked before the first load, which could not be ended without them."""
 
 
@@ -43,6 +43,21 @@ class RequestQueue:
     def is_paused(self) -> bool:
         """Whether the engine admits no requests."""
         return self._scheduler.pause_state is not PauseState.UNPAUSED
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether requests run or wait."""
+        return bool(self._scheduler.has_unfinished_requests())
+
+    def add_first(self, request: Request) -> None:
+        """Add a request, as the first that waits."""
+        self._scheduler.add_request(request)
+        self._scheduler.waiting.remove_requests([request])
+        self._scheduler.waiting.prepend_request(request)
+
+    def abort(self, request_ids: list[str]) -> None:
+        """End requests."""
+        self._scheduler.finish_requests(request_ids, RequestStatus.FINISHED_ABORTED)
 
     def reserve(self, places: int) -> bool:
         """Keep so many places of the batch free. Returns whether another request fits."""

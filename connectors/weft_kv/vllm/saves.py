@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from vllm.v1.core.kv_cache_manager import KVCacheManager
@@ -9,7 +10,7 @@ from vllm.v1.core.kv_cache_manager import KVCacheManager
 from weft_kv._native import Lookup
 from weft_kv.vllm.backed_blocks import BackedBlocks
 from weft_kv.vllm.held_pages import HeldPages
-from weft_kv.vllm.orders import Comparison, Outcome, SaveOrder, Transfer
+from weft_kv.vllm.orders import Outcome, SaveOrder, Transfer
 from weft_kv.vllm.origins import Origin, Origins
 from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.prefix import Prefix
@@ -30,6 +31,8 @@ class Progress:
     """The first block that the device has, and that the node has lost. No other engine gets past it."""
     fills_gap: bool = False
     """Whether it is saved again even if no new block follows: that evicts nothing, or a router relies on it."""
+    compared_blocks: int = 0
+    """Leading blocks of those that are withheld."""
     has_run: bool = False
     """Whether a step has computed the request since it got its pages."""
 
@@ -78,13 +81,33 @@ class Saves:
 
         paged = PagedPrefix(self._plan, hashes, self._cache.get_blocks(prefix.request.request_id).blocks)
         tails = self._tails(prefix, paged, range(first, end), states, progress) if self._has_tails else []
-        compared = paged.blocks(range(max(first, progress.withheld.start), min(end, progress.withheld.stop)))
         while first < end and hashes[first] in self._ordered:
             first += 1
         blocks = paged.blocks(range(first, end))
-        if blocks or tails or compared:
+        if blocks or tails:
             before = hashes[:first] if self._has_further_hosts else []
-            self._open(SaveOrder(blocks + tails, prefix.owner, before, compared), blocks[0].hashes if blocks else [], origin)
+            self._open(SaveOrder(blocks + tails, prefix.owner, before), blocks[0].hashes if blocks else [], origin)
+
+    def compare(self, prefix: Prefix, blocks: range, ended: Callable[[bool], None] = lambda _: None) -> None:
+        """Compare computed blocks with the stored ones. ``ended`` is told whether there is a result for all, or a mismatch."""
+        paged = PagedPrefix(self._plan, prefix.hashed(blocks.stop), self._cache.get_blocks(prefix.request.request_id).blocks)
+        if not (compared := paged.blocks(blocks)):
+            ended(False)  # noqa: FBT003 - a callback
+            return
+        # That of the weights which have computed the blocks.
+        verifier, hashes = self._origins.verifier, compared[0].hashes
+
+        def record(outcomes: list[Outcome]) -> None:
+            results = [outcome.comparison for outcome in outcomes if outcome.comparison]
+            mismatches = [one for one in results if one.is_mismatch]
+            if not mismatches and len(results) < len(outcomes):
+                ended(False)  # noqa: FBT003
+                return
+            result = min(mismatches or results, key=lambda one: (one.right_blocks, -one.deviation))
+            verifier.record(hashes, result)
+            ended(result.is_mismatch or result.right_blocks == len(blocks))
+
+        self._held.save(SaveOrder([], prefix.owner, compared=compared), len(hashes) * self._section_bytes[0], record)
 
     def back_hit(self, prefix: Prefix, progress: Progress, local_tokens: int, origin: Origin) -> None:
         """Back what a request has loaded, and what it has found on the device after that was written back."""
@@ -123,14 +146,8 @@ class Saves:
         return kept
 
     def _open(self, order: SaveOrder, hashes: list[bytes], origin: Origin) -> None:
-        # That of the weights which have computed the blocks.
-        verifier = self._origins.verifier
-
         def ended(outcomes: list[Outcome]) -> None:
             self._ordered.difference_update(hashes)
-            if comparisons := [outcome.comparison for outcome in outcomes if outcome.comparison]:
-                worst = max(comparisons, key=Comparison.severity)
-                verifier.record(worst.blocks, worst.deviation, worst.tolerance, origin.scope)
             if self._backed.is_wanted and all(outcome.is_done for outcome in outcomes):
                 self._backed.add(order.transfers, order.owner, origin)
 

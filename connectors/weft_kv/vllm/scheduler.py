@@ -6,9 +6,7 @@ The amount to load is decided here for all ranks. While that is open, vLLM's sch
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 
 from vllm.config import VllmConfig
 from vllm.v1.core.kv_cache_manager import KVCacheManager
@@ -18,45 +16,22 @@ from vllm.v1.request import Request
 from weft_kv.settings import Settings
 from weft_kv.vllm.admission import Admission
 from weft_kv.vllm.announcement import Announcement
+from weft_kv.vllm.checks import Checks
 from weft_kv.vllm.held_pages import HeldPages
 from weft_kv.vllm.loads import Loads
 from weft_kv.vllm.lookups import Lookups
 from weft_kv.vllm.orders import Orders
-from weft_kv.vllm.origins import Origin, Origins
+from weft_kv.vllm.origins import Origins
 from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.prefix import Prefix
+from weft_kv.vllm.probes import Probe, Probes
 from weft_kv.vllm.request_queue import RequestQueue
 from weft_kv.vllm.saves import Progress, Saves
 from weft_kv.vllm.speed import Speed
 from weft_kv.vllm.tier_events import TierEvents
+from weft_kv.vllm.tracked import Prefixes, Tracked
 from weft_kv.vllm.versions import may_load
 from weft_kv.vllm.write_backs import WriteBacks
-
-
-@dataclass(slots=True)
-class _Tracked:
-    """State of a request."""
-
-    request: Request
-    origin: Origin
-    progress: Progress = field(default_factory=Progress)
-    prefix: Prefix | None = None
-    """``None`` until the node has said under which revision blocks are hashed."""
-    announcement: Announcement | None = None
-    local_tokens: int = 0
-    """What the device had when the engine last asked."""
-    tiers: Mapping[str, int] = field(default_factory=Counter)
-    """Tokens of its last load."""
-    has_failed_load: bool = False
-    """Another might fail too, and so on."""
-    is_cacheable: bool = False
-    """Whether all of its KV in the engine is of its origin. Else none is saved."""
-    described_blocks: int = 0
-    """Leading blocks that were described for KV events."""
-
-    def note_failed_load(self) -> None:
-        """Have the request computed."""
-        self.has_failed_load = True
 
 
 class SchedulerHalf:
@@ -72,6 +47,7 @@ class SchedulerHalf:
         queue: RequestQueue,
         held: HeldPages,
         write_backs: WriteBacks,
+        probes: Probes,
         events: TierEvents | None,
         *,
         is_one_of_several: bool,
@@ -85,13 +61,16 @@ class SchedulerHalf:
         self.loads = Loads(plan, cache, held)
         self._saves = Saves(origins, plan, cache, held, write_backs.backed)
         self.write_backs = write_backs
+        self.probes = probes
+        self._checks = Checks(probes, plan.block_tokens)
+        hash_tokens, lookahead = cache.block_pool.hash_block_size, config.num_prefill_lookahead_tokens
+        self._prefixes = Prefixes(origins, self.lookups, plan.block_tokens, hash_tokens, lookahead)
         self._admission = Admission(config, queue, held.loads)
         self._plan = plan
-        self._lookahead = config.num_prefill_lookahead_tokens
         self._events = events
         self._is_one_of_several = is_one_of_several
         self._speed = Speed()
-        self._requests: dict[str, _Tracked] = {}
+        self._requests: dict[str, Tracked] = {}
         self._bypassing: set[str] = set()
         """Requests without an origin."""
         self._due_tokens: dict[str, int] = {}
@@ -105,7 +84,11 @@ class SchedulerHalf:
         if self._is_one_of_several and request.kv_transfer_params:
             return
         tracked = self._track(request) if self.lookups.has_room and self.origins.is_at_hand(request) else None
-        if tracked is not None and (prefix := self._loadable(tracked)) is not None:
+        if tracked is not None:
+            self._prefixes.take_detours(tracked)
+        if (probe := self.probes.of(request)) is not None:
+            self.probes.hide(probe)
+        elif tracked is not None and (prefix := self._loadable(tracked)) is not None:
             blocks = prefix.lacking(self.loads.device_tokens(request))
             if not self.loads.brings(prefix, blocks):
                 self.lookups.begin_early(prefix, blocks)
@@ -116,10 +99,18 @@ class SchedulerHalf:
             return None
         self.origins.refresh(self._admission.adapters)
         tracked = self._track(request)
-        tokens = 0 if tracked is None else self._match(tracked, local_tokens)
+        probe = self.probes.of(request)
+        if probe is not None:
+            tokens = self._match_probe(probe, tracked, local_tokens)
+        elif tracked is not None:
+            tokens = None if self._prefixes.take_detours(tracked) else self._match(tracked, local_tokens)
+        else:
+            tokens = 0
         if tokens is not None and not self.write_backs.has_room(request, local_tokens, tokens):
             tokens = None
-        if tokens is None:
+        if tokens is None and probe is not None and not probe.hidden:
+            self.probes.hide(probe)
+        if tokens is None and not (tracked and tracked.awaits_probe):
             self._admission.defer()
         self._lacks_pages = tokens is not None
         self.held.offer(request if tokens else None)
@@ -139,15 +130,23 @@ class SchedulerHalf:
                 tracked.tiers = self.loads.order(tracked.prefix, found, loaded, tracked.note_failed_load)
             tracked.progress.lookup = found.lookup
             tracked.progress.read_lookup()
-            if tokens or tracked.progress.withheld:
-                self.origins.verifier.count_hit(tokens // self._plan.block_tokens, len(tracked.progress.withheld))
+        if self.probes.of(request) is not None:
+            self._due_tokens[request.request_id] = 0
+            return
+        if found is not None and tracked.prefix is not None and not tracked.is_counted:
+            tracked.is_counted = True
+            self._checks.sample(self.origins.verifier, tracked.prefix, tracked.local_tokens, tokens)
+            if not tokens:
+                self.origins.verifier.count_request()
         if not request.num_computed_tokens:
             # With windows or recurrent states, a request may get cached pages beyond the hit of which connectors are told.
             has_own_hit = tracked.local_tokens > 0 or not self._plan.is_divisible
             tracked.is_cacheable = self.origins.admit(request, tracked.origin, has_own_hit=has_own_hit)
         self._due_tokens[request.request_id] = 0
-        if tracked.announcement is None and (prefix := self._prefix(tracked)) is not None:
-            tracked.announcement = Announcement.of_prompt(self.client, prefix, is_saved=tracked.is_cacheable)
+        if tracked.announcement is None and (prefix := self._prefixes.of(tracked)) is not None:
+            tracked.announcement = Announcement.of_prompt(
+                self.client, prefix, is_saved=tracked.is_cacheable and self.origins.verifier.may_store
+            )
         tracked.progress.fills_gap |= tracked.announcement is not None
 
     def tiers(self, request: Request) -> Mapping[str, int]:
@@ -178,6 +177,11 @@ class SchedulerHalf:
 
     def finished(self, request: Request) -> None:
         """A request ends."""
+        self.probes.finished(request)
+        self._prefixes.finished(request)
+        self._forget(request)
+
+    def _forget(self, request: Request) -> None:
         self.held.release(request)
         self.lookups.release(request)
         self.write_backs.forget(request)
@@ -189,6 +193,7 @@ class SchedulerHalf:
 
     def give_back(self) -> None:
         """Give the engine all its pages back, and the node its memory. Requests whose load this cancels may have another."""
+        self.probes.abort_all()
         loading = [self._requests.get(request.request_id) for request in self.held.loads]
         self.held.end_all()
         self.lookups.release_all()
@@ -214,20 +219,45 @@ class SchedulerHalf:
             self._events.close()
         self.client.close()
 
-    def _match(self, tracked: _Tracked, local_tokens: int) -> int | None:
-        request, size = tracked.request, self._plan.block_tokens
+    def _match_probe(self, probe: Probe, tracked: Tracked | None, local_tokens: int) -> int | None:
+        """As ``_match``, for the blocks before those of a probe."""
+        self.probes.show(probe)
+        if tracked is not None and self._prefixes.take_detours(tracked):
+            return None
+        prefix = None if tracked is None else self._prefixes.of(tracked)
+        if tracked is None or prefix is None or prefix.first(probe.blocks.stop)[-1] != probe.hashes[-1]:
+            self.probes.end(probe, has_result=prefix is not None)
+            probe.is_cancelled = True
+        if probe.is_cancelled or tracked is None or local_tokens > probe.blocks.start * self._plan.block_tokens:
+            return None
+        tokens = self._match(tracked, local_tokens, probe.blocks.start)
+        # Without a state or a window before its blocks, a probe has to begin much earlier.
+        longest = (self.origins.verifier.longest + 2) * self._plan.block_tokens
+        probe.is_cancelled = probe.is_sample and tokens is not None and probe.request.num_tokens - local_tokens - tokens > longest
+        return None if probe.is_cancelled else tokens
+
+    def _match(self, tracked: Tracked, local_tokens: int, end_block: int | None = None) -> int | None:
+        request, size, verifier = tracked.request, self._plan.block_tokens, self.origins.verifier
         tracked.local_tokens = local_tokens
         tracked.progress = Progress()
+        tracked.awaits_probe = False
         if (prefix := self._loadable(tracked)) is None:
             self.lookups.release(request)
             return 0
         blocks = prefix.lacking(local_tokens)
+        if end_block is not None:
+            blocks = range(min(blocks.start, end_block), end_block)
         if self.loads.brings(prefix, blocks):
             return None
         if (found := self.lookups.answer(prefix, blocks, is_idle=not self.queue.running)) is None:
             return None
         found_blocks = max(found.found_blocks, blocks.start)
-        loaded_blocks = found_blocks - self.origins.verifier.due(found_blocks - blocks.start, divisible=not self._plan.tails)
+        if end_block is not None:
+            return max(0, found_blocks * size - local_tokens)
+        loaded_blocks = blocks.start if verifier.checks_all else found_blocks
+        tracked.awaits_probe = self._checks.awaits(verifier, prefix, range(blocks.start, loaded_blocks), tracked.note_failed_load)
+        if tracked.awaits_probe:
+            return None
         tracked.progress = Progress(loaded_blocks, range(loaded_blocks, found_blocks))
         if self._plan.tails and (matched_blocks := found.first_block + found.lookup.matched) > found_blocks:
             # An earlier prompt has no tail where this one leaves it. vLLM ends a step at this boundary, and keeps the state.
@@ -252,14 +282,23 @@ class SchedulerHalf:
                     tokens = range(computed, computed + scheduled[request_id])
                     self._save(self._requests[request_id], tokens, states.get(request_id, []))
 
-    def _save(self, tracked: _Tracked, tokens: range, states: list[tuple[int, int, int]]) -> None:
+    def _save(self, tracked: Tracked, tokens: range, states: list[tuple[int, int, int]]) -> None:
         request_id, progress, size = tracked.request.request_id, tracked.progress, self._plan.block_tokens
+        if (probe := self.probes.of(tracked.request)) is not None:
+            self._compare_probe(probe, tracked, tokens)
+            return
         tracked.is_cacheable &= self.origins.holds(tracked.request, tracked.origin)
+        if tracked.is_cacheable and progress.withheld and tracked.prefix is not None:
+            complete = progress.withheld[: max(0, tracked.prefix.complete(tokens.stop) - progress.withheld.start)]
+            if due := complete[progress.compared_blocks :]:
+                progress.compared_blocks = len(complete)
+                self._saves.compare(tracked.prefix, due)
         if not tracked.is_cacheable:
             del self._due_tokens[request_id]
             return
         complete_blocks = tokens.stop // size
-        if (prefix := self._prefix(tracked)) is not None:
+        prefix = self._prefixes.of(tracked) if self.origins.verifier.may_store else None
+        if prefix is not None:
             complete_blocks = prefix.complete(tokens.stop)
             if not progress.has_run:
                 progress.has_run = True
@@ -270,30 +309,33 @@ class SchedulerHalf:
             tracked.described_blocks = progress.saved_blocks
         self._due_tokens[request_id] = 0 if prefix and progress.lookup is not None else (complete_blocks + 1) * size
 
-    def _track(self, request: Request) -> _Tracked | None:
+    def _compare_probe(self, probe: Probe, tracked: Tracked, tokens: range) -> None:
+        """Order the comparison once a step completes a probe's blocks. Another connector may have loaded them instead."""
+        has_computed = tracked.progress.has_run or tokens.start <= probe.blocks.start * self._plan.block_tokens
+        tracked.progress.has_run = has_computed
+        if tracked.prefix is None or not has_computed or not self.origins.holds(tracked.request, tracked.origin):
+            del self._due_tokens[tracked.request.request_id]
+        elif tracked.prefix.complete(tokens.stop) >= probe.blocks.stop:
+            del self._due_tokens[tracked.request.request_id]
+            probe.is_compared = True
+            self._saves.compare(tracked.prefix, probe.blocks, lambda has_result: self.probes.end(probe, has_result=has_result))
+
+    def _track(self, request: Request) -> Tracked | None:
         """Return the state of a request that has no KV yet. It begins anew if its origin has changed while it waited."""
         if request.request_id in self._bypassing:
             return None
         tracked = self._requests.get(request.request_id)
         if tracked is None or not self.origins.holds(request, tracked.origin):
-            self.finished(request)
+            self._forget(request)
             if (origin := self.origins.of(request)) is None:
                 self._bypassing.add(request.request_id)
                 return None
-            tracked = self._requests[request.request_id] = _Tracked(request, origin)
+            tracked = self._requests[request.request_id] = Tracked(request, origin)
         return tracked
 
-    def _loadable(self, tracked: _Tracked) -> Prefix | None:
+    def _loadable(self, tracked: Tracked) -> Prefix | None:
         """Return the hashes of a request if it may load blocks now."""
         request = tracked.request
         # Another connector then gets the whole prompt from a prefill engine. vLLM takes the first hit, even a short one.
         is_prefilled = self._is_one_of_several and (request.kv_transfer_params or {}).get("do_remote_prefill")
-        return self._prefix(tracked) if may_load(request) and not is_prefilled and not tracked.has_failed_load else None
-
-    def _prefix(self, tracked: _Tracked) -> Prefix | None:
-        """Return the hashes of a request if its blocks can be loaded and stored now."""
-        if not self.client.attached or not self.origins.verifier.trusts(tracked.origin.scope):
-            return None
-        if tracked.prefix is None and (hasher := self.origins.hasher(tracked.origin, tracked.request.cache_salt or "")):
-            tracked.prefix = Prefix(tracked.request, hasher, self._plan.block_tokens, tracked.origin.media, self._lookahead)
-        return tracked.prefix
+        return self._prefixes.of(tracked) if may_load(request) and not is_prefilled and not tracked.has_failed_load else None

@@ -21,18 +21,21 @@ from vllm.v1.kv_cache_interface import KVCacheConfig
 from weft_kv._native import BlockHasher, Contract
 from weft_kv.attachment import attach, endpoint_of
 from weft_kv.settings import Settings
+from weft_kv.vllm import devices, versions
 from weft_kv.vllm.backed_blocks import BackedBlocks
-from weft_kv.vllm.comparison import Comparator
+from weft_kv.vllm.comparison import Comparator, has_four_bits
 from weft_kv.vllm.contract import derive
 from weft_kv.vllm.core import Core
 from weft_kv.vllm.groups import groups_of
 from weft_kv.vllm.held_pages import HeldPages
 from weft_kv.vllm.layers import RankCache, host_of, views_of
 from weft_kv.vllm.names import data_rank_of, rank_of
+from weft_kv.vllm.numbers import SlotNumbers
 from weft_kv.vllm.orders import Report, SaveOrder
 from weft_kv.vllm.origins import Origins
 from weft_kv.vllm.pages import Pages
 from weft_kv.vllm.plan import Plan
+from weft_kv.vllm.probes import Probes
 from weft_kv.vllm.recalls import Recalls
 from weft_kv.vllm.request_queue import RequestQueue
 from weft_kv.vllm.scheduler import SchedulerHalf
@@ -89,6 +92,7 @@ def engine(core: Core, config: VllmConfig, cache: KVCacheManager, settings: Sett
         queue,
         held,
         write_backs,
+        Probes(queue, plan.block_tokens, pool.hash_block_size),
         events,
         is_one_of_several=is_one_of_several(core, config),
     )
@@ -113,8 +117,11 @@ def attach_rank(worker: Any, plan: Plan, contracts: Mapping[str, Mapping[str, An
     host, own = host_of(config, settings), plan.ranks[rank_of(config)]
     contract = Contract(**contracts[host])
     views = views_of(rank.caches, rank.declared)
-    pages = Pages(views, own, settings)
-    comparator = Comparator(views, own, _draft_layers(worker), quantised=config.quant_config is not None)
+    specs = {name: spec for group in rank.declared.kv_cache_groups for name, spec in versions.specs(group).items()}
+    formats = {layer: devices.format_of(worker.vllm_config, layer.name, specs[layer.name], view) for layer, view in views.items()}
+    drafts = _draft_layers(worker)
+    pages = Pages(views, own, settings, SlotNumbers(own, formats, specs, drafts))
+    comparator = Comparator(views, formats, own, drafts, config.quant_config is not None, has_four_bits(config))
     names = None if host == next(iter(contracts)) else BlockHasher(contract)
     rank.half = WorkerHalf(attach(settings, contract, rank_of(config), data_rank_of(config)), pages, comparator, settings, names)
 

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from weft_kv.fingerprint import of_text
+from weft_kv.identity import Description
 from weft_kv.revision import Revision
 from weft_kv.settings import Settings
 from weft_kv.vllm import configuration, loaded
@@ -27,6 +29,8 @@ READING_CALLS: Final = frozenset(
 """Methods of vLLM's workers that change neither weights nor adapters."""
 
 ADAPTER_CALLS: Final = frozenset({"add_lora", "remove_lora"})
+
+SLEEPING_CALLS: Final = frozenset({"sleep", "wake_up"})
 
 UPDATING_CALLS: Final = frozenset({"reload_weights", "update_weights", "finish_weight_update"})
 """Methods that are taken to change weights which weft cannot read."""
@@ -50,6 +54,8 @@ class Weights:
         self._is_suspect = False
         self._is_cleared = False
         self._has_paused = False
+        self._was_called = False
+        """Whether ranks were called in a way that may change the experts of other engines, and none of this one."""
         self._paid_at = 0.0
         """When ``TIME_SHARE`` will have paid for the checksums so far."""
         begun = time.monotonic()
@@ -57,11 +63,9 @@ class Weights:
         """Whether other engines have some of the experts. vLLM makes replicas of a dense model engines of their own."""
         self._own = self._checksum()
         """Checksum of this engine's ranks."""
-        self._whole = self._exchange() if self._is_spread and self._own != UNREAD else self._own
-        described = core.on_ranks(configuration.settings_of)[0]
-        described |= {"revision": settings.revision} if settings.revision else {}
+        self._whole = self._exchange(self._own, "weights")
         is_real = core.config.load_config.load_format != "dummy"
-        self.revision = Revision(described, self._whole, settings.revision_file, may_inherit=is_real)
+        self.revision = Revision(self._describe(settings), self._whole, settings, may_inherit=is_real)
         logger.info("weft: identity %s, read in %.2f s", self.revision.digest, time.monotonic() - begun)
 
     @property
@@ -77,12 +81,13 @@ class Weights:
     def called(self, method: str) -> None:
         """A method is called in the ranks."""
         if method not in READING_CALLS and method not in ADAPTER_CALLS:
+            self._was_called |= self._is_spread and method not in SLEEPING_CALLS
             self.suspect(cleared=method in UPDATING_CALLS and self._may_change_unseen)
 
     def paused(self) -> None:
         """The engine has emptied its caches for a pause or a sleep. Its blocks stay valid if its weights are seen to."""
         self._has_paused = True
-        self.suspect(cleared=self._may_change_unseen)
+        self.suspect(cleared=self._whole == UNREAD)
 
     def suspect(self, *, cleared: bool = False) -> None:
         """The weights may be others from now on. ``cleared``: earlier blocks are to be forgotten even if they are not."""
@@ -99,9 +104,9 @@ class Weights:
         before, self._own = self._own, self._checksum(logging.DEBUG if self._own == UNREAD else logging.WARNING)
         if not self._is_spread:
             self._whole = self._own
-        self._is_cleared |= self._has_paused and self.revision.has_new_text
+        self._is_cleared |= self._has_paused and (self._was_called or self.revision.has_new_text)
         has_changed = self.revision.update(self._whole, cleared=self._is_cleared or before != self._own)
-        self._is_suspect = self._is_cleared = self._has_paused = False
+        self._is_suspect = self._is_cleared = self._has_paused = self._was_called = False
         if not has_changed:
             self._paid_at = max(self._paid_at, begun) + (time.monotonic() - begun) / TIME_SHARE
         return has_changed
@@ -110,15 +115,30 @@ class Weights:
     def _may_change_unseen(self) -> bool:
         return bool(self._is_spread or self._whole == UNREAD)
 
-    def _checksum(self, level: int = logging.WARNING) -> str:
+    def _describe(self, settings: Settings) -> Description:
+        named = {"revision": settings.revision} if settings.revision else {}
+        of_ranks = self._core.on_ranks(configuration.settings_of)
+        # The stages of a pipeline may be on different kinds of device.
+        kinds = [(one.get("device"), one.get("attention_backends")) for one in of_ranks]
+        others = {"devices_of_other_ranks": of_text(repr(kinds))} if len(set(kinds)) > 1 else {}
+        weights = self._whole
+        if self._core.config.lora_config is not None:
+            weights = self._exchange(self._checksum(logging.DEBUG, loaded.former_weights_checksum), "former")
+        former = self._core.on_ranks(configuration.former_settings_of)[0] | named | {"weights": weights}
+        return Description(of_ranks[0] | named | others, former)
+
+    def _checksum(self, level: int = logging.WARNING, of_rank: Callable[[Any], str] | None = None) -> str:
         try:
-            return of_text(" ".join(self._core.on_ranks(loaded.weights_checksum)))
+            return of_text(" ".join(self._core.on_ranks(of_rank or loaded.weights_checksum)))
         except RankError as error:
             return self._unread(level, error)
 
-    def _exchange(self) -> str:
+    def _exchange(self, own: str, topic: str) -> str:
+        """Return the checksum over all engines that have the model's experts."""
+        if not self._is_spread or own == UNREAD:
+            return own
         try:
-            return self._core.on_ranks(loaded.exchange_checksums, self._own)[0]
+            return self._core.on_ranks(loaded.exchange_checksums, own, topic)[0]
         except RankError as error:
             return self._unread(logging.WARNING, error)
 

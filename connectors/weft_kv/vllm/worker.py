@@ -19,10 +19,11 @@ import torch
 from weft_kv._native import BlockHasher, Client, Lookup, Permit
 from weft_kv.settings import Settings
 from weft_kv.tails import slot_hash
+from weft_kv.verification import Comparison
 from weft_kv.vllm.comparison import Comparator
 from weft_kv.vllm.device import DeviceCopies
 from weft_kv.vllm.job_thread import JobThread
-from weft_kv.vllm.orders import Comparison, LoadOrder, Orders, Outcome, SaveOrder, Transfer
+from weft_kv.vllm.orders import LoadOrder, Orders, Outcome, SaveOrder, Transfer
 from weft_kv.vllm.pages import Pages
 from weft_kv.vllm.rank_orders import RankOrders
 
@@ -152,7 +153,8 @@ class WorkerHalf:
         if self._names is not None and transfer.section == 0:
             self.client.extend(self._named(order.before) + hashes, len(order.before))
         client = self.client.writing_back() if order.is_write_back else self.client
-        for done in self._copies(transfer).store(client.of(order.owner), hashes, transfer, ready, permit):
+        client = self._pages.finite_only(client.of(order.owner), transfer)
+        for done in self._copies(transfer).store(client, hashes, transfer, ready, permit):
             self.counts["stored"] += done.stored
             self.counts["present"] += done.present
             self.counts["refused"] += done.refused

@@ -46,7 +46,8 @@ class Lookups(LookupManager):  # type: ignore[misc]  # vLLM has no types here
                 within = [key for key in group if ends[key] <= reach]
                 found.update(compress(within, list(self._rows.find_each(chunks.client, chunks.hashes(within, req_context)))))
             else:
-                count = self._withhold(chunks, group[: self._rows.find(chunks.client, chunks.hashes(group, req_context))])
+                hashes = chunks.hashes(group, req_context)
+                count = self._withhold(chunks, group, hashes[: self._rows.find(chunks.client, hashes)])
                 found.update(group[:count])
                 if count < len(group):
                     # Only the first missing chunk is a limit: vLLM may have chunks before those it asks for.
@@ -56,11 +57,15 @@ class Lookups(LookupManager):  # type: ignore[misc]  # vLLM has no types here
         self._rows.misses.missed(missed)
         return [key in found for key in keys]
 
-    def _withhold(self, chunks: Chunks, hit: list[OffloadKey]) -> int:
+    def _withhold(self, chunks: Chunks, keys: list[OffloadKey], hit: list[bytes]) -> int:
         """Have the end of a hit computed if a verification is due. Returns how many chunks are loaded."""
-        if not hit or chunks.withheld or get_offload_group_idx(hit[0]) not in self._rows.comparable:
-            return len(hit)
-        loaded = len(hit) - chunks.verifier.due(len(hit), divisible=self._rows.is_divisible)
-        chunks.withheld.update(hit[loaded:])
-        chunks.verifier.count_hit(loaded, len(hit) - loaded)
+        verifier = chunks.withholding.verifier
+        if get_offload_group_idx(keys[0]) not in self._rows.comparable:
+            if not hit:
+                verifier.count_request()
+            return 0 if verifier.is_unproven else len(hit)
+        if chunks.withheld:
+            return 0 if verifier.is_wary else len(hit)
+        loaded = chunks.withholding.shorten(hit, lambda end: end if self._rows.is_divisible else 0)
+        chunks.withheld.update(keys[loaded : len(hit)])
         return loaded

@@ -5,16 +5,18 @@ vLLM's key of a chunk covers its tokens and its salt, but adapters and media onl
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from vllm.v1.kv_offload.base import OffloadKey, ReqContext
+from vllm.v1.kv_offload.base import OffloadKey, ReqContext, make_offload_key
 from vllm.v1.request import Request
 
 from weft_kv._native import BlockHasher, Client
-from weft_kv.verification import Verifier
+from weft_kv.verdicts import detour
+from weft_kv.vllm import device_hashes
 from weft_kv.vllm.core import Core
 from weft_kv.vllm.origins import Origin, Origins
+from weft_kv.withholding import Withholding
 
 
 @dataclass(slots=True)
@@ -26,8 +28,7 @@ class Chunks:
     hasher: BlockHasher
     media: list[tuple[int, bytes]]
     """The first token that depends on each, and its digest."""
-    verifier: Verifier
-    scope: str | None
+    withholding: Withholding
     withheld: set[OffloadKey] = field(default_factory=set)
     """Chunks that the node has, and that the engine computes to verify them."""
 
@@ -57,6 +58,34 @@ class Requests:
         self._origins = origins
         self._tracked: dict[str, _Tracked | None] = {}
         """``None`` for a request that bypasses weft."""
+        self._withholding = Withholding(origins.verifier)
+
+    def take_detours(self, request: Request, chunk_hashes: Mapping[int, int]) -> None:
+        """Hash a new request around the wrong chunks, for all of vLLM's caches. ``chunk_hashes``: of a chunk, by group."""
+        origins, verdicts = self._origins, self._origins.verifier.verdicts
+        verdicts.refresh()
+        is_plain = not request.mm_features and request.prompt_embeds is None and not request.resumable
+        if not (verdicts.wrong or verdicts.has_questions) or not is_plain or not origins.is_at_hand(request):
+            return
+        if (origin := origins.of(request)) is None or (hasher := origins.hasher(origin)) is None:
+            return
+        marks: dict[int, bytes] = {}
+        while found := self._first_to_avoid(request, hasher, chunk_hashes):
+            marks[found[0]] = detour(found[1])
+            device_hashes.take_detours(request, marks)
+
+    def _first_to_avoid(self, request: Request, hasher: BlockHasher, chunk_hashes: Mapping[int, int]) -> tuple[int, bytes] | None:
+        found = []
+        for group, each in chunk_hashes.items():
+            hashes = hasher.named(make_offload_key(one, group) for one in request.block_hashes[each - 1 :: each])
+            if (chunk := self._present().first_to_avoid(hashes)) is not None:
+                found.append((chunk * each, hashes[chunk]))
+        return min(found, default=None)
+
+    def _present(self) -> Withholding:
+        if self._withholding.verifier is not self._origins.verifier:
+            self._withholding = Withholding(self._origins.verifier)
+        return self._withholding
 
     def to_load(self, request_id: str) -> Chunks | None:
         """Return the chunks of a request that waits. It begins anew if its origin has changed."""
@@ -77,7 +106,7 @@ class Requests:
         """Return the chunks of a request, if they have names and are trusted. Safe from any thread."""
         tracked = self._tracked.get(request_id)
         chunks = tracked and tracked.chunks
-        return chunks if chunks and chunks.verifier.trusts(chunks.scope) else None
+        return chunks if chunks and chunks.withholding.verifier.may_load else None
 
     def step_begins(self) -> None:
         """The engine is about to compute the requests that run."""
@@ -111,4 +140,4 @@ class Requests:
             return None
         firsts = [feature.mm_position.offset - self._core.config.num_prefill_lookahead_tokens for feature in request.mm_features]
         media = [(first, digest.encode()) for first, digest in zip(firsts, origin.media, strict=True)]
-        return Chunks(self._origins.client.of(salted.owner), hasher, media, self._origins.verifier, origin.scope)
+        return Chunks(self._origins.client.of(salted.owner), hasher, media, self._present())

@@ -17,9 +17,12 @@ from vllm.v1.kv_offload.tiering.base import TransferJob
 
 from weft_kv._native import Client, Contract
 from weft_kv.deviation import deviation, tolerance
+from weft_kv.finite import layouts_of
 from weft_kv.misses import Misses
 from weft_kv.settings import Settings
-from weft_kv.vllm import versions
+from weft_kv.verification import Comparison
+from weft_kv.vllm import devices, versions
+from weft_kv.vllm.comparison import has_four_bits
 from weft_kv.vllm.core import Core
 from weft_kv.vllm.offloading.requests import Chunks
 
@@ -91,9 +94,13 @@ class Rows:
         if (rate := self.misses.computed(job.keys)) is not None:
             chunks.client.computes(rate)
         self._compare(chunks, [one for one in zip(job.keys, hashes, job.chunk_ids, strict=True) if one[0] in chunks.withheld])
+        if not chunks.withholding.verifier.may_store:
+            return 0
+        groups = [get_offload_group_idx(key) for key in job.keys]
         done = 0
         for batch, pieces in self._batches(hashes, job.chunk_ids):
-            stored = chunks.client.store_pieces(batch, pieces)
+            layouts = layouts_of(map(self._numbers, groups[done : done + len(batch)]))
+            stored = chunks.client.with_numbers(layouts).store_pieces(batch, pieces)
             for count in ("stored", "present", "refused"):
                 self._counts[count] += getattr(stored, count)
             done += stored.stored + stored.present
@@ -101,23 +108,41 @@ class Rows:
                 break
         return done
 
+    @property
+    def chunk_hashes(self) -> dict[int, int]:
+        """For each comparable group, how many of vLLM's hashes a chunk has."""
+        cache, groups = self._config.cache, self._config.groups
+        return {one: groups[one].tokens_per_block * cache.blocks_per_chunk // cache.tokens_per_hash for one in self.comparable}
+
+    @property
+    def _used(self) -> int:
+        """Bytes of the first rank's part of a chunk."""
+        return int(self._config.worker_kv_bytes_per_block * self._config.cache.blocks_per_chunk)
+
+    def _numbers(self, group: int) -> list[tuple[int, int, object]]:
+        # A tier cannot tell the layers of a draft model, whose pages vLLM may leave unwritten.
+        if group not in self.comparable or self._core.config.speculative_config:
+            return []
+        return [(0, self._used, devices.plain_format_of(self._core.config, self.comparable[group]))]
+
     def _compare(self, chunks: Chunks, withheld: list[tuple[OffloadKey, bytes, int]]) -> None:
         """Compare the first rank's part of computed chunks of one group with the stored ones."""
         if not withheld:
             return
-        engine, spec = self._core.config, self.comparable[get_offload_group_idx(withheld[0][0])]
-        used = self._config.worker_kv_bytes_per_block * self._config.cache.blocks_per_chunk
-        # A tier cannot tell the layers of a draft model, whose pages vLLM may leave unwritten. In a row they weigh little.
+        engine, spec, used = self._core.config, self.comparable[get_offload_group_idx(withheld[0][0])], self._used
+        # In a whole row, the layers of a draft model weigh little.
         piece = used if engine.speculative_config else spec.unpadded_page_size_bytes * self._config.cache.blocks_per_chunk
+        kind = devices.plain_format_of(engine, spec)
+        limit = tolerance(kind, quantised=engine.quant_config is not None, four_bits=has_four_bits(engine))
         stored = np.empty_like(self._view[0])
-        deviations = []
+        results = []
         for _, name, row in withheld:
-            if chunks.client.load([name], stored, self._deadline):
-                ours, theirs = (torch.from_numpy(side[:used]).view(-1, piece) for side in (self._view[row], stored))
-                deviations.append(deviation(ours, theirs, spec.dtype))
-        if deviations:
-            limit = tolerance(spec.dtype, quantised=engine.quant_config is not None)
-            chunks.verifier.record(len(deviations), max(deviations), limit, chunks.scope)
+            if not chunks.client.load([name], stored, self._deadline):
+                break
+            ours, theirs = (torch.from_numpy(side[:used]).view(-1, piece) for side in (self._view[row], stored))
+            results.append((deviation(ours, theirs, kind), limit))
+        if comparison := Comparison.of_blocks(results):
+            chunks.withholding.verifier.record([name for _, name, _ in withheld], comparison)
 
     def _batches(self, hashes: list[bytes], rows: np.ndarray) -> Iterable[tuple[list[bytes], list[tuple[int, int]]]]:
         """Hashes, and address and size of their rows."""

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from vllm.config import VllmConfig
     from vllm.v1.kv_offload.base import OffloadKey, ReqContext, RequestOffloadingContext, ScheduleEndContext
     from vllm.v1.kv_offload.tiering.base import TransferJob
+    from vllm.v1.request import Request
 
 logger = logging.getLogger("vllm.weft")
 
@@ -93,7 +94,13 @@ class WeftTier(SecondaryTierManager):  # type: ignore[misc]  # vLLM has no types
         origins = Origins(core, settings, contract, data_rank, offloads=True)
         requests, rows = Requests(core, origins), Rows(core, offloading, view, contract, settings, self.counts)
         self._attachment = _Attachment(origins, requests, rows, Lookups(self.tier_type, rows, requests))
+        core.before_requests(self._take_detours)
         logger.info("weft: tier of endpoint %s at %s, %r", endpoint_of(settings, data_rank), settings.socket, contract)
+
+    @hook()
+    def _take_detours(self, request: Request) -> None:
+        if self._active is not None:
+            self._active.requests.take_detours(request, self._active.rows.chunk_hashes)
 
     def give_up(self, where: str, error: Exception) -> None:
         """Turn weft off for good. Transfers that have begun are finished."""
