@@ -134,13 +134,29 @@ groups:
           description: '{{ $value | printf "%.0f" }} blocks did not match their checksums (source: {{ $labels.source }}). Memory or packets are being damaged.'
           runbook_url: docs/runbooks/WeftChecksumFailures.md
       - alert: WeftVerificationFailed
-        # At once: other engines may be answering from the same blocks.
+        # At once: an engine may be giving wrong responses.
         expr: weft_node_mismatched_engines > 0
         labels: {severity: critical}
         annotations:
           summary: Cached blocks differ from what an engine computes
-          description: '{{ $value | printf "%.0f" }} engines at this node have found wrong blocks, and have stopped using them. `weft status` shows which.'
+          description: '{{ $value | printf "%.0f" }} engines at this node compute other KV than is cached. `weft doctor` shows who is at fault.'
           runbook_url: docs/runbooks/WeftVerificationFailed.md
+      - alert: WeftNonFiniteKv
+        expr: increase(weft_node_non_finite_blocks_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: An engine computes NaN or infinity
+          description: '{{ $value | printf "%.0f" }} blocks with such numbers were not stored. A device may be faulty.'
+          runbook_url: docs/runbooks/WeftNonFiniteKv.md
+      - alert: WeftReplicasApart
+        expr: count by (namespace, model) (count_values by (namespace, model) ("cache", weft_node_engine_cache_id)) > 1
+        # Longer than most rollouts.
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Replicas of a model share no blocks
+          description: 'The engines of {{ $labels.model }} have {{ $value | printf "%.0f" }} separate caches. `weft doctor` shows why.'
+          runbook_url: docs/runbooks/WeftReplicasApart.md
       - alert: WeftConnectorOff
         # At once: a connector that has turned itself off stays off.
         expr: weft_node_off_engines > 0
