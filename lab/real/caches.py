@@ -41,6 +41,10 @@ class OwnCaches:
     def save_metrics(self) -> None:
         """Write its metrics beside the logs."""
 
+    def hidden_tokens(self) -> int:
+        """Count the tokens that it has had computed, and that the engines' metrics leave out."""
+        return 0
+
     def connector(self, host: int) -> dict[str, object] | None:  # noqa: ARG002
         """Return the `--kv-transfer-config` of a host's engine."""
         return None
@@ -196,6 +200,9 @@ class Weft(OwnCaches):
 
     def save_metrics(self) -> None:  # noqa: D102
         self._cluster.save_metrics()
+
+    def hidden_tokens(self) -> int:  # noqa: D102
+        return self._cluster.verified_tokens()
 
     def connector(self, host: int) -> dict[str, object]:  # noqa: D102
         return self._cluster.connector(host, block_tokens=PAGE_TOKENS)

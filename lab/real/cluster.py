@@ -45,8 +45,16 @@ class Cluster(Process):
     def save_metrics(self) -> None:
         """Write the metrics of each node to a file beside the log."""
         for host in HOSTS:
-            with urllib.request.urlopen(f"http://{self._testbed.subnet}.{20 + host}:7411/metrics", timeout=30) as response:
-                self.log.with_name(f"node-{host}.metrics").write_bytes(response.read())
+            self.log.with_name(f"node-{host}.metrics").write_text(self._metrics(host))
+
+    def verified_tokens(self) -> int:
+        """Count the tokens that engines have computed to compare them."""
+        lines = [line for host in HOSTS for line in self._metrics(host).splitlines()]
+        return sum(int(line.split()[1]) for line in lines if line.startswith("weft_node_verified_tokens_total "))
+
+    def _metrics(self, host: int) -> str:
+        with urllib.request.urlopen(f"http://{self._testbed.subnet}.{20 + host}:7411/metrics", timeout=30) as response:
+            return str(response.read().decode())
 
     def healthy_engines(self) -> int:
         """Return the number of engines to which the router sends requests."""

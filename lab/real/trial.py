@@ -85,7 +85,7 @@ class Trial:
             return load.complete(engines[request.host], request.turn, hint)
 
         def computed_tokens() -> int:
-            return sum(engine.prompt_tokens()["local_compute"] for engine in engines.values())
+            return sum(engine.prompt_tokens()["local_compute"] for engine in engines.values()) + cache.hidden_tokens()
 
         pids = [*cache.pids(), *(engine.pid for engine in engines.values())]
         tokens_before, cpu_before = computed_tokens(), cpu_seconds(pids)
