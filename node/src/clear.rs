@@ -176,7 +176,8 @@ async fn clear_all_tiers(
         Some(objects) => objects.learn().await,
         None => Ok(()),
     };
-    let (own, wanted) = (tiers.clone(), selection.wanted.clone());
+    let own = tiers.clone();
+    let wanted = selection.wanted.clone();
     let clearing = tokio::task::spawn_blocking(move || drop_blocks(&own, &selection, SETTLED_WITHIN));
     let Dropped { response, unsettled, packs } = clearing
         .await
@@ -222,7 +223,8 @@ pub(crate) fn drop_blocks(tiers: &Tiers, selection: &Selection, within: Duration
     let taking = tiers.objects.as_ref().map(|objects| objects.taking.lock());
     let packs = tiers.objects.as_ref().map(|objects| objects.hide(&selection.contracts, selection.wanted.as_ref()));
     let tier = tiers.disk_tier();
-    let (mut removed, mut leased) = (0, 0);
+    let mut removed = 0;
+    let mut leased = 0;
     for drive in tier.iter().flat_map(|drives| drives.each()) {
         let (gone, kept) = selection.drop_from(drive);
         removed += gone;

@@ -188,7 +188,8 @@ impl Drainer {
 
     /// What is worth handing over, most valuable first.
     fn candidates(&self, roster: &Roster) -> Vec<HandoverBatch> {
-        let (mut leased, mut others) = (Vec::new(), Vec::new());
+        let mut leased = Vec::new();
+        let mut others = Vec::new();
         let disk = self.tiers.disk_tier();
         for arena in self.tiers.arenas.all() {
             let mut candidates = arena.tier().on_devices();

@@ -37,7 +37,7 @@ use crate::tiers::Tiers;
 /// Most checks that wait to be recorded. Further ones are dropped: their engines avoid the blocks all the same.
 const CHECKS_MAX: usize = 1024;
 
-/// Longest wait for the nodes to say who has stored a block, and the age up to which their list will do.
+/// Longest wait for the nodes to say who has stored a block.
 const WRITER_WITHIN: Duration = Duration::from_secs(1);
 
 /// Shortest time between two judgements. The largest takes milliseconds, and so does each engine's reading of it.
@@ -139,7 +139,8 @@ impl Healing {
 
     async fn record_checks(self: Arc<Self>, mut waiting: mpsc::Receiver<(Arc<EngineStart>, Checked)>) {
         while let Some((by, Checked { block, mismatch })) = waiting.recv().await {
-            let (by, at_ms) = (EngineStart::clone(&by), now_ms());
+            let by = EngineStart::clone(&by);
+            let at_ms = now_ms();
             let mut news = NoticeSet::default();
             if let Some(mismatch) = mismatch {
                 let checksum = self.checksum(&block);
@@ -159,7 +160,7 @@ impl Healing {
         let mut stores = Vec::from_iter(self.writer(block).0);
         if let Some(others) = &self.others {
             let request = &WriterRequest(*block);
-            let nodes = others.list(WRITER_WITHIN).await;
+            let nodes = others.list(Duration::ZERO).await;
             let answers =
                 join_all(nodes.iter().map(|node| others.call::<AskWriter>(node, request, WRITER_WITHIN))).await;
             stores.extend(answers.into_iter().filter_map(|answer| answer.ok()?.0));

@@ -130,6 +130,7 @@ impl Heirs {
         let decided = decision.get_or_init(|| async {
             let inherited = match self.inherited_digest(key, request).await {
                 Ok(inherited) => inherited,
+                Err(_) if self.is_recorded_heir(contract, digest).await => None,
                 Err(error) => {
                     in_doubt(error);
                     return Inheritance::default();
@@ -149,6 +150,11 @@ impl Heirs {
         let Inheritance { is_heir, digest } = decided.await.clone();
         let digest = if request.inherits.is_some() { former::in_use(request) } else { digest };
         (Inheritance { is_heir: is_heir && may_claim, digest }, decision)
+    }
+
+    async fn is_recorded_heir(&self, contract: ContractId, digest: &str) -> bool {
+        let record = in_time(Instant::now() + STEP_WITHIN, "state_dir", self.file.get(contract)).await;
+        record == Ok(Some(HeirRecord::Heir(digest.to_owned())))
     }
 
     /// This node's record, after it has considered the claim in the request.

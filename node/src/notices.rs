@@ -86,7 +86,8 @@ impl Notices {
         let mut saved = self.saved.lock().await;
         let all = self.all();
         if all != *saved {
-            let (file, bytes) = (self.file.clone(), all.to_stored());
+            let file = self.file.clone();
+            let bytes = all.to_stored();
             let written = spawn_blocking(move || replace(&file, &bytes, 0o600)).await;
             let written = written.unwrap_or_else(|error| Err(error.into()));
             written.map_err(|error| format!("cannot write {}: {error}", self.file.display()))?;

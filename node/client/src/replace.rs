@@ -31,7 +31,8 @@ pub(crate) async fn replace(
     let mut fill = |_: usize, slot: &mut [u8]| slot.copy_from_slice(content);
     loop {
         let makes_way = link.send(&ToNode::Replace(Replace { block: *block, checksum }));
-        let (request, blocks) = (crate::store::of(owner), slice::from_ref(block));
+        let request = crate::store::of(owner);
+        let blocks = slice::from_ref(block);
         let done = store(link, &request, blocks, &mut Fill::Each(&mut fill), &Numbers::default(), deadline).await;
         if done.present == 0 {
             return done.stored == 1;

@@ -81,7 +81,8 @@ impl Clears {
         let file = state_dir.join("clears.json");
         // Without the file, all clears are repeated, which only costs hits.
         let record = fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
-        let (record, turn) = (Mutex::new(record), tokio::sync::Mutex::default());
+        let record = Mutex::new(record);
+        let turn = tokio::sync::Mutex::default();
         Self { me, notices, tiers, leases, file, record, turn, started_ms: now_ms() }
     }
 
@@ -216,7 +217,8 @@ impl Clears {
     }
 
     async fn save(&self) -> Result<(), String> {
-        let (file, record) = (self.file.clone(), self.record.lock().clone());
+        let file = self.file.clone();
+        let record = self.record.lock().clone();
         let written = spawn_blocking(move || replace(&file, &serde_json::to_vec(&record)?, 0o644)).await;
         let written: io::Result<()> = written.unwrap_or_else(|error| Err(error.into()));
         written.map_err(|error| format!("cannot write {}: {error}", self.file.display()))

@@ -42,6 +42,9 @@ pub(super) type Open = Box<dyn FnOnce() -> Result<Arc<dyn Device>, DiskFault> + 
 /// Gets the store of a drive before it is used. May block the thread.
 pub(crate) type Prepare = Box<dyn FnOnce(&DiskTier) + Send>;
 
+/// Makes that for the drive with this folder.
+type PrepareOf<'a> = dyn FnMut(&Path) -> Prepare + Send + 'a;
+
 /// A drive that is still to be opened.
 pub(super) struct Folder {
     pub(super) path: PathBuf,
@@ -133,7 +136,7 @@ pub(crate) struct Owners {
 /// Starts the tier's threads, which end with the node. The indexes of all drives together may take `index_memory`.
 /// `changed` is called whenever there is something to report. `prepare` gets the folder of each drive.
 pub(crate) async fn start(
-    (config, state_dir, prepare): (&DiskConfig, &Path, &mut (dyn FnMut(&Path) -> Prepare + Send)),
+    (config, state_dir, prepare): (&DiskConfig, &Path, &mut PrepareOf<'_>),
     Owners { node, cluster, keys }: Owners,
     index_memory: u64,
     wakeup: Arc<Wakeup>,

@@ -147,7 +147,8 @@ impl Judgement {
 
     fn find_outvoted_accusers(&mut self, disputes: &[Dispute]) {
         for Dispute { accusers, supporters, last_ms, .. } in disputes {
-            let (against, agreeing) = (names(accusers), names(supporters));
+            let against = names(accusers);
+            let agreeing = names(supporters);
             if agreeing.len() < QUORUM {
                 continue;
             }
@@ -208,6 +209,9 @@ impl Judgement {
             let can_vouch = |by: &EngineStart| by.endpoint != doubt.writer.endpoint && !self.faults.contains_key(by);
             let is_vouched_for = |block: &&u64| self.matches.get(block).is_some_and(|all| all.iter().any(can_vouch));
             self.doubted.extend(doubt.blocks.iter().filter(|block| !is_vouched_for(block)));
+        }
+        for condemnation in &self.condemnations {
+            self.doubted.remove(&condemnation.block.name());
         }
     }
 

@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn a_block_belongs_to_its_last_writer_until_the_log_is_full() {
-        let (writers, blocks) = (Writers::default(), prefix(7));
+        let writers = Writers::default();
+        let blocks = prefix(7);
         writers.add(&engine("a"), blocks[..6].iter());
         writers.add(&engine("b"), blocks[3..5].iter());
         let writer = |block| writers.find(block).map(|written| written.by.endpoint.to_string()).unwrap_or_default();

@@ -58,7 +58,8 @@ impl Heirs {
 
     /// Whether any node has had an engine with this digest, or has blocks of which it does not know the engines.
     async fn may_have_blocks(&self, key: &ModelKey, former: &str) -> Result<bool, String> {
-        let (estate, contract) = (record_of(key, former), record_of(key, &key.revision));
+        let estate = record_of(key, former);
+        let contract = record_of(key, &key.revision);
         let until = Instant::now() + STEP_WITHIN;
         if self.contracts.is_revised_to(estate) || in_time(until, "the disk", self.has_on_disk(contract)).await? {
             return Ok(true);

@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn the_largest_set_fits_into_a_message() {
-        let (by, block) = (engine(&"e".repeat(63)), BlockHash::from_bytes([0xff; 32]));
+        let by = engine(&"e".repeat(63));
+        let block = BlockHash::from_bytes([0xff; 32]);
         let mut news = clear(1, CLEARED_MAX);
         for at_ms in (0..20_000).map(|number| u64::MAX - number) {
             let writer = Some(by.clone());
@@ -231,7 +232,8 @@ mod tests {
             condemnations: [Condemnation { at_ms: 1, block }].into(),
             clears: [(9, ClearScope { pins: Some(10), ..ClearScope::default() })].into(),
         };
-        let (by, block) = (b"\x01e\x02".as_slice(), [7; 32].as_slice());
+        let by = b"\x01e\x02".as_slice();
+        let block = [7; 32].as_slice();
         let encoded = [&[1, 1], block, &[1, 3], by, &[0, 1, 4, 5], by, &[1, 6], by, &[1, 8, 1, 1], block];
         let mut stored = set.to_stored();
         assert_eq!(stored[16..], [&encoded.concat()[..], &[1, 9, 0, 0, 0, 1, 10]].concat());

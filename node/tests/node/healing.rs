@@ -65,9 +65,10 @@ async fn two_engines_condemn_a_block_and_stop_its_writer() {
     b.finds_wrong(0).await;
     let told = writer.is_told(|verdicts| verdicts.wrong == [hash(0).name()]).await;
     assert_eq!(told.standing, Standing::LoadsOnly("a and b have found KV wrong that it has computed".into()));
-    for engine in [&writer, &a, &b] {
-        eventually(async || (!engine.has(0).await).then_some(())).await;
+    for node in ["n0", "n1", "n2"] {
+        fleet.believes(&host(node), &[hash(0)], |_| false).await;
     }
+    assert!(!writer.has(0).await);
     assert_eq!([&a, &b].map(|engine| engine.report.verdicts().0.standing.clone()), [const { Standing::Trusted }; 2]);
 }
 

@@ -1,3 +1,5 @@
+//! Tests of the judgement: who is blamed, and what engines are told.
+
 use weft_types::Incarnation;
 
 use super::*;
@@ -16,7 +18,8 @@ struct Trial(NoticeSet);
 
 impl Trial {
     fn mismatch(&mut self, by: &str, number: u8, writer: &str) -> &mut Self {
-        let (at_ms, writer) = (self.0.mismatches.len() as u64, (!writer.is_empty()).then(|| engine(writer)));
+        let at_ms = self.0.mismatches.len() as u64;
+        let writer = (!writer.is_empty()).then(|| engine(writer));
         self.0.mismatches.insert(Mismatch { at_ms, block: block(number), checksum: None, by: engine(by), writer });
         self
     }

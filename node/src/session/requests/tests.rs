@@ -94,6 +94,7 @@ async fn an_engine_that_reads_no_answers_has_a_bounded_number_pending() {
     const ANSWERS: usize = 10 * LATE_ANSWERS_MAX;
     let shared = node();
     let engine = engine(&shared);
+    let tasks_of_node = Handle::current().metrics().num_alive_tasks();
     let (answers, mut outgoing) = mpsc::channel(1);
     let asking = async {
         for _ in 0..ANSWERS {
@@ -103,7 +104,7 @@ async fn an_engine_that_reads_no_answers_has_a_bounded_number_pending() {
     let reading = async {
         for _ in 0..ANSWERS {
             outgoing.recv().await.unwrap();
-            assert!(Handle::current().metrics().num_alive_tasks() <= LATE_ANSWERS_MAX);
+            assert!(Handle::current().metrics().num_alive_tasks() <= tasks_of_node + LATE_ANSWERS_MAX);
         }
     };
     tokio::join!(asking, reading);

@@ -1,5 +1,4 @@
 //! `weft doctor` names an engine that has stored wrong KV, also after it has gone.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::process::Command;
 use std::sync::Arc;

@@ -110,7 +110,8 @@ fn a_host_that_was_down_drops_what_was_cleared_once_and_nothing_else() {
 fn a_drive_that_was_not_mounted_drops_what_was_cleared() {
     let mut fleet = Fleet::start();
     // A link to another file system stands for the mount.
-    let (folder, drive) = (fleet.cluster.state().join("data/node-2/disk"), tempfile::tempdir_in("/dev/shm").unwrap());
+    let folder = fleet.cluster.state().join("data/node-2/disk");
+    let drive = tempfile::tempdir_in("/dev/shm").unwrap();
     let mount = |fleet: &mut Fleet, is_mounted: bool| {
         fleet.cluster.kill_and_wait("node-2").unwrap();
         _ = fs::remove_dir_all(&folder);
