@@ -67,5 +67,5 @@ class Lookups(LookupManager):  # type: ignore[misc]  # vLLM has no types here
         if chunks.withheld:
             return 0 if verifier.is_wary else len(hit)
         loaded = chunks.withholding.shorten(hit, lambda end: end if self._rows.is_divisible else 0)
-        chunks.withheld.update(keys[loaded : len(hit)])
+        chunks.withheld = {keys[at]: at for at in range(loaded, len(hit))}
         return loaded

@@ -29,8 +29,8 @@ class Chunks:
     media: list[tuple[int, bytes]]
     """The first token that depends on each, and its digest."""
     withholding: Withholding
-    withheld: set[OffloadKey] = field(default_factory=set)
-    """Chunks that the node has, and that the engine computes to verify them."""
+    withheld: dict[OffloadKey, int] = field(default_factory=dict)
+    """Chunks that the node has, and that the engine computes to verify them, with their order: vLLM stores them in any."""
 
     def hashes(self, keys: Iterable[OffloadKey], context: ReqContext) -> list[bytes]:
         """Return weft's hashes of chunks."""
@@ -62,17 +62,24 @@ class Requests:
 
     def take_detours(self, request: Request, chunk_hashes: Mapping[int, int]) -> None:
         """Hash a new request around the wrong chunks, for all of vLLM's caches. ``chunk_hashes``: of a chunk, by group."""
-        origins, verdicts = self._origins, self._origins.verifier.verdicts
+        verdicts = self._origins.verifier.verdicts
         verdicts.refresh()
-        is_plain = not request.mm_features and request.prompt_embeds is None and not request.resumable
-        if not (verdicts.wrong or verdicts.has_questions) or not is_plain or not origins.is_at_hand(request):
-            return
-        if (origin := origins.of(request)) is None or (hasher := origins.hasher(origin)) is None:
+        if not (verdicts.wrong or verdicts.has_questions) or (hasher := self._early_hasher(request)) is None:
             return
         marks: dict[int, bytes] = {}
         while found := self._first_to_avoid(request, hasher, chunk_hashes):
             marks[found[0]] = detour(found[1])
             device_hashes.take_detours(request, marks)
+
+    def _early_hasher(self, request: Request) -> BlockHasher | None:
+        """Return the hasher that a new request will probably have. The ranks cannot be asked yet."""
+        origins = self._origins
+        if request.mm_features or request.prompt_embeds is not None or request.resumable:
+            return None
+        if request.lora_request is None:
+            return origins.present_hasher()
+        origin = origins.of(request) if origins.is_at_hand(request) else None
+        return None if origin is None else origins.hasher(origin)
 
     def _first_to_avoid(self, request: Request, hasher: BlockHasher, chunk_hashes: Mapping[int, int]) -> tuple[int, bytes] | None:
         found = []

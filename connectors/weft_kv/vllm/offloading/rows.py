@@ -93,7 +93,8 @@ class Rows:
         # vLLM does not tell its tiers how fast it computes.
         if (rate := self.misses.computed(job.keys)) is not None:
             chunks.client.computes(rate)
-        self._compare(chunks, [one for one in zip(job.keys, hashes, job.chunk_ids, strict=True) if one[0] in chunks.withheld])
+        withheld = [one for one in zip(job.keys, hashes, job.chunk_ids, strict=True) if one[0] in chunks.withheld]
+        self._compare(chunks, sorted(withheld, key=lambda one: chunks.withheld[one[0]]))
         if not chunks.withholding.verifier.may_store:
             return 0
         groups = [get_offload_group_idx(key) for key in job.keys]
