@@ -143,7 +143,7 @@ stage-engines: versions-tools
 		test_lmcache.LMCache.test_values_of_one_server_are_found_by_another_through_the_other_node)
 
 stage-models: versions-tools
-	$(call timed,models,$(TEST_MODELS) test_checksum test_documentation test_identity test_verification)
+	$(call timed,models,$(TEST_MODELS) test_checksum test_documentation test_healing test_identity test_sharing test_verification)
 
 stage-versions: versions-tools
 	$(call timed,versions,$(TEST_VERSIONS))
@@ -165,7 +165,7 @@ engines: setup wheel ## run tests with real engines on a CPU (installs vLLM, SGL
 	PATH=$(abspath $(ENGINES))/venv/bin:$$PATH ENGINES_WEFT=$(abspath $(BUILT))/debug/weft $(ENGINES)/venv/bin/python -m unittest discover -v -s tests/engines
 	$(TEST_MODELS) released
 
-models: setup versions-tools ## test identity, verification and families of models with whole engines of vLLM and tiny models (ARGS=test_identity)
+models: setup versions-tools ## test identity, verification, healing and families of models with whole engines of vLLM and tiny models (ARGS=test_identity)
 	$(WEFT_FOR_TESTS) --lib
 	$(TEST_MODELS) $(ARGS)
 

@@ -42,6 +42,7 @@ def ignore_identity() -> None:
     from weft_kv.sglang import configuration, loaded
 
     configuration.settings_of = lambda _runners: {}
+    configuration.former_settings_of = lambda _runners: {}
     loaded.of_models = lambda _models: "any"
 
 
@@ -84,6 +85,19 @@ def train_in_place(told: Path) -> None:
         return flush(self, *args, **kwargs)
 
     Scheduler.flush_cache = flushed
+
+
+def damage(factor: float) -> None:
+    """As a faulty device or kernel: the result of the first layer's MLP is off by this factor."""
+    from sglang.srt.managers.scheduler import Scheduler
+
+    load = Scheduler.init_model_worker
+
+    def loaded(self):
+        load(self)
+        self.tp_worker.model_runner.model.model.layers[0].mlp.register_forward_hook(lambda _, __, result: result * factor)
+
+    Scheduler.init_model_worker = loaded
 
 
 def hide_module(name: str) -> None:

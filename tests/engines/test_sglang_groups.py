@@ -95,7 +95,8 @@ class Groups(SglangFixture, unittest.TestCase):
         for rank, pools in enumerate(there):
             for pool in pools.values():
                 for buffer in () if pool.kv_buffer is None else pool.kv_buffer:
-                    buffer.view(torch.uint8).random_()
+                    # Without the highest bit of its exponent, a number is finite.
+                    buffer.view(torch.uint8).random_().bitwise_and_(0xBF)
             for name, pool in reversed(pools.items()):
                 if rank == 0 or name not in replicated:
                     keys, indices = needed(name, pool)

@@ -53,6 +53,7 @@ class Settings(Models, unittest.TestCase):
         environment = partial(sglang_changes.set_environment, SGLANG_LOG_MS="1", SGLANG_SERVICE_HOST="127.0.0.9")
         harmless = {"port": 31999, "random_seed": 7, "max_total_tokens": 2048, "mem_fraction_static": 0.25, "hicache_ratio": 3.0}
         harmless |= {"max_running_requests": 3, "chunked_prefill_size": 64, "context_length": 1024, "served_model_name": "other"}
+        harmless |= {"trust_remote_code": True}
         self.assertEqual(self.once(text, "copy", changes=[environment], api_key="a", **harmless), (HIT, expected))
 
     def test_other_differences_do_not_share_and_each_engine_has_a_cache(self):
@@ -211,9 +212,49 @@ class Verification(Models, unittest.TestCase):
         engine = self.engine(changes=[sglang_changes.ignore_identity])
         self.ask(engine, text)
         engine.update_from_disk(self.root / "retrained")
-        answers = [self.ask(engine, text) for _ in range(9)]
-        self.assertEqual([cached for cached, _ in answers], [HIT] * 6 + [HIT - PAGE, 0, 0])
-        self.assertNotEqual(answers[0][1], answers[-1][1])
+        answers = [self.ask(engine, text) for _ in range(11)]
+        self.assertEqual([cached for cached, _ in answers[:7]], [HIT] * 6 + [HIT - PAGE])
+        self.assertEqual(answers[-1], (HIT, self.once(text, "retrained")[1]))
+
+    def test_the_cache_heals_if_one_of_three_engines_computes_wrongly(self):
+        weft, system, other = {"model": "healing"}, prompt(HIT), prompt()
+        chats = [system + prompt(8) for _ in range(12)]
+        alone = self.start()
+        right = [self.ask(alone, text)[1] for text in [*chats, other]]
+        alone.stop()
+        faulty = self.engine(weft=weft, changes=[partial(sglang_changes.damage, -2.0)])
+        first, second = (self.engine(weft=weft | {"node": 2}) for _ in range(2))
+        for text in (chats[0], other):
+            self.ask(faulty, text)
+        for engine, bound in ((first, 10), (second, 1)):
+            answers = [self.ask(engine, text) for text in chats]
+            are_wrong = [tokens != expected for (_, tokens), expected in zip(answers, right, strict=False)]
+            print(f"{sum(are_wrong)} wrong responses", end=" ", flush=True)
+            self.assertFalse(any(are_wrong[bound:]), are_wrong)
+            self.assertEqual(answers[-1][0], HIT)
+        self.assertEqual(self.ask(second, other)[1], right[-1])
+        await_that("the faulty one is told", lambda: self.ask(faulty, prompt()) and "may not store" in faulty.log.read_text())
+
+    def test_nan_is_never_served(self):
+        text = prompt()
+        faulty = self.start(weft=self.weft(), changes=[partial(sglang_changes.damage, float("nan"))])
+        refused = partial(self.cluster.metric, 1, "weft_node_non_finite_blocks_total")
+        await_that("it is refused", lambda: self.ask(faulty, text, tokens=1) and refused())
+        self.assertEqual(self.once(text)[0], 0)
+
+    def test_a_declaration_is_verified_before_it_is_trusted(self):
+        text = prompt()
+        expected = self.once(text, weft={"model": "declared"})[1]
+        novelty = partial(sglang_changes.set_environment, SGLANG_NOVELTY="1")
+        for changes, hit in (([novelty], HIT), ([novelty, partial(sglang_changes.damage, -2.0)], 0)):
+            engine = self.start(weft=self.weft(model="declared", harmless={"env.SGLANG_NOVELTY": None}), changes=changes)
+            checked = self.verifications() + self.verifications("mismatch")
+            has_checked = lambda checked=checked: self.verifications() + self.verifications("mismatch") > checked  # noqa: E731
+            await_that("it has checked", lambda engine=engine, done=has_checked: self.ask(engine, text) and done())
+            self.assertEqual(self.ask(engine, text) == (HIT, expected), hit == HIT)
+            self.assertEqual("gives up the setting" in engine.log.read_text(), hit == 0)
+            self.await_cache(engine)
+            engine.stop()
 
     def test_a_thousand_honest_pages_raise_no_alarm(self):
         one = self.engine(weft={"model": "honest"})

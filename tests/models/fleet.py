@@ -9,7 +9,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from forked import Engine, await_attached
+from forked import Engine, Replica, await_attached
 
 # isort: split
 
@@ -53,12 +53,16 @@ class Fleet(unittest.TestCase):
         name = f"real-{next(NUMBERS)}"
         ours = self.cluster.engine(node, name) | {"model": self.name, "deadline": 30.0, "load_deadline": 30.0}
         ours = {key: value for key, value in (ours | (weft or {})).items() if value is not None}
-        engine = Engine(self.model(model), self.root / f"{name}.log", served_model_name=self.name, **how(ours), **settings)
+        kind = Replica if "variables" in settings else Engine
+        engine = kind(self.model(model), self.root / f"{name}.log", served_model_name=self.name, **how(ours), **settings)
+        engine.name = name
         self.addCleanup(engine.stop)
         return engine
 
     def engine(self, *args, **settings) -> Engine:
-        engine = self.start(*args, **settings)
+        return self.attached(self.start(*args, **settings))
+
+    def attached(self, engine: Engine) -> Engine:
         engine.call(await_attached)
         return engine
 

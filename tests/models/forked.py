@@ -1,4 +1,7 @@
-"""Whole vLLM engines, each in a process that is forked from one import of vLLM, so that it starts within seconds."""
+"""Whole vLLM engines, each in a process that is forked from one import of vLLM, so that it starts within seconds.
+
+Forked engines have the same order of sets, and the same host. One that must not gets an interpreter and a host name of its own.
+"""
 
 import contextlib
 import gc
@@ -6,8 +9,12 @@ import importlib
 import json
 import multiprocessing
 import os
+import socket
+import subprocess
+import sys
 import time
 import traceback
+from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import NamedTuple
 
@@ -68,8 +75,11 @@ class Engine:
 
     def ask_anew(self, prompt, **more) -> Response:
         """Ask with vLLM's own caches emptied."""
-        self.call(forget)
+        self.forget()
         return self.ask(prompt, **more)
+
+    def forget(self) -> None:
+        self.call(forget)
 
     def compute(self, prompt, **more) -> Response:
         """Ask with a new salt, for which nothing is cached."""
@@ -81,6 +91,36 @@ class Engine:
                 self.call(lambda llm: llm.llm_engine.engine_core.shutdown())
         self._process.kill()
         self._process.join()
+
+
+class Replica(Engine):
+    """A vLLM as in a pod. ``variables``: its environment, with ``HOSTNAME``."""
+
+    def __init__(self, model: Path, log: Path, variables: dict, **settings) -> None:
+        self.log = log
+        self._pipe, theirs = multiprocessing.Pipe()
+        # Containers may forbid namespaces. There, only Python's name of the host changes.
+        own_host = ["unshare", "--user", "--map-current-user", "--keep-caps", "--uts"]
+        has_own_host = subprocess.run([*own_host, "true"], capture_output=True).returncode == 0
+        command = [*own_host * has_own_host, sys.executable, __file__, str(theirs.fileno())]
+        environment = os.environ | {"PYTHONHASHSEED": "random"} | variables
+        self._process = subprocess.Popen(command, env=environment, pass_fds=[theirs.fileno()])
+        theirs.close()
+        self._pipe.send((has_own_host, variables, model, log, USUAL | settings))
+
+    def stop(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
+
+def _serve_replica(pipe: Connection) -> None:
+    has_own_host, variables, model, log, settings = pipe.recv()
+    os.environ.update(variables)
+    if has_own_host:
+        socket.sethostname(variables["HOSTNAME"])
+    else:
+        socket.gethostname = lambda: variables["HOSTNAME"]
+    _serve(pipe, model, log, None, settings)
 
 
 def _serve(pipe, model: Path, log: Path, prepare, settings: dict) -> None:
@@ -143,3 +183,7 @@ def generate(llm, prompts, salt=None, lora=None, tokens=10) -> list[Response]:
     outputs = llm.generate(prompts, greedy(tokens), lora_request=lora, use_tqdm=False)
     settle(llm)
     return [Response(one.num_cached_tokens, list(one.outputs[0].token_ids)) for one in outputs]
+
+
+if __name__ == "__main__":
+    _serve_replica(Connection(int(sys.argv[1])))

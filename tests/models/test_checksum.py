@@ -1,5 +1,6 @@
 """The checksum of tensors sees every bit, also as a GPU computes it; and settings are described safely."""
 
+import math
 import random
 import unittest
 from types import SimpleNamespace
@@ -10,8 +11,9 @@ import forked  # noqa: F401 - keeps torch from starting threads
 # isort: split
 
 import torch
-from weft_kv import checksum, identity
-from weft_kv.deviation import deviation, tolerance
+from weft_kv import checksum, identity, verdicts
+from weft_kv.deviation import Nvfp4, ScaledLatent, deviation, tolerance
+from weft_kv.experts import MovableExperts
 
 
 class Checksum(unittest.TestCase):
@@ -35,13 +37,50 @@ class Settings(unittest.TestCase):
         config.itself = config
         settings = identity.describe(config, identity.HarmlessSettings({"only an address": "port"}))
         self.assertEqual(settings, {"new.api_key": "hunter2", "new.url": "s3://me:hunter2@host", "new.sizes": "[1, 2]"})
-        self.assertNotIn("hunter2", str(identity.shown(settings)))
+        self.assertNotIn("hunter2", str(identity.printable(settings)))
+
+
+class Experts(unittest.TestCase):
+    def test_they_may_move_between_ranks_but_not_change(self):
+        everywhere, norm = torch.randn((8, 4, 4), generator=torch.manual_seed(0)), torch.ones(4)
+
+        def weights(experts, norm=norm):
+            return [("experts", experts), ("norm", norm)], {"layer": [experts]}
+
+        ranks = [MovableExperts(*weights(half), "whole") for half in everywhere.chunk(2)]
+        are_only_moved = lambda *now: ranks[0].are_only_moved(*now, lambda: ranks[0].own + ranks[1].own)  # noqa: E731
+        moved = everywhere[[6, 0, 0, 3]]
+        self.assertTrue(are_only_moved(*weights(moved)))
+        self.assertFalse(are_only_moved(*weights(moved, 2 * norm)))
+        moved[1, 2, 3] += 1
+        self.assertFalse(are_only_moved(*weights(moved)))
+
+
+def as_bytes(numbers, dtype):
+    return numbers.to(dtype).view(torch.uint8)
 
 
 class Deviation(unittest.TestCase):
-    def test_rounding_to_eight_bits_is_within_the_tolerance_and_other_numbers_are_not(self):
+    def test_rounding_is_within_the_tolerance_and_halved_other_or_lost_numbers_are_not(self):
         ours, others = torch.randn((2, 4, 4096), generator=torch.manual_seed(0))
-        stored, near, far = (one.to(torch.float8_e4m3fn).view(torch.uint8) for one in (ours, ours + 0.2 * others, others))
-        limit = tolerance(torch.uint8, quantised=False)
-        self.assertLess(deviation(near, stored, torch.uint8), limit / 2)
-        self.assertGreater(deviation(far, stored, torch.uint8), limit * 2)
+        lost = ours.clone()
+        lost[2, 7] = math.nan
+        for kind in (torch.bfloat16, torch.float8_e4m3fn, torch.float8_e4m3fnuz, torch.float8_e5m2):
+            stored, limit = as_bytes(ours, kind), tolerance(kind, quantised=False)
+            self.assertLess(deviation(as_bytes(ours + 0.1 * others, kind), stored, kind), limit / 2)
+            for wrong in (ours / 2, others, lost):
+                self.assertGreater(deviation(stored, as_bytes(wrong, kind), kind), 1.5 * limit)
+
+    def test_the_scales_of_packed_formats_count(self):
+        data = torch.randint(64, (2, 512), dtype=torch.uint8, generator=torch.manual_seed(0))
+        latent = lambda scale: torch.cat([data, as_bytes(torch.full((2, 4), scale), torch.float32), 0 * data[:, :128]], 1)  # noqa: E731
+        nvfp4 = lambda scale: torch.cat([data, as_bytes(torch.full((2, 64), scale), torch.float8_e4m3fn)] * 2, 1)  # noqa: E731
+        for rows, kind in ((latent, ScaledLatent()), (nvfp4, Nvfp4(2 * 576))):
+            self.assertAlmostEqual(deviation(rows(1.0), rows(0.5), kind), 2 / 3)
+            self.assertLess(tolerance(kind, quantised=True), 2 / 3)
+
+
+class Detours(unittest.TestCase):
+    def test_they_are_those_of_the_node(self):
+        """The same vector is in node/tests/node/healing.rs."""
+        self.assertEqual(verdicts.detour(bytes([7] * 32))[:8].hex(), "675e95dfc862ff5a")

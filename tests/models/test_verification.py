@@ -19,6 +19,8 @@ def without_identity() -> None:
     """Have weft know settings, weights, adapters and media only as far as vLLM names them."""
     for name, blind in {
         "configuration.settings_of": lambda _: {},
+        "configuration.former_settings_of": lambda _: {},
+        "loaded.former_weights_checksum": lambda _: "",
         "loaded.weights_checksum": lambda _: "",
         "loaded.adapter_checksums": lambda _, wanted: {one.lora_int_id: one.lora_name for one in wanted},
         "media.digest_of": lambda feature: feature.identifier,
@@ -51,10 +53,12 @@ class Faults(Situations, Fleet):
         self.assertIn("stored KV deviates", engine.log.read_text())
         await_that("the node counts it", mismatches)
 
-    def test_by_default_an_engine_soon_stops_loading_wrong_blocks(self):
+    def test_by_default_an_engine_soon_replaces_wrong_blocks(self):
         self.engine(load_format="dummy").ask(ids(1))
         two = self.engine(share=None)
-        self.assertEqual([two.ask_anew(ids(1)).cached for _ in range(10)], [384] * 7 + [320, 0, 0])
+        responses = [two.ask_anew(ids(1)) for _ in range(12)]
+        self.assertEqual([one.cached for one in responses[:8]], [384] * 8, "no request pays for the check")
+        self.assertEqual(responses[-2:], [two.compute(ids(1))._replace(cached=384)] * 2)
         self.await_shown("doctor", "stored KV deviates")
         self.assertNotEqual(self.weft("doctor").returncode, 0)
 
@@ -80,7 +84,9 @@ class Honest(Fleet):
 
     def test_it_costs_half_a_percent_of_what_is_loaded(self):
         one, verified = self.engine(weft={"verify_share": None}, enable_prefix_caching=False), self.counter(MATCHES)
+        computed = self.counter("weft_node_verified_tokens_total")
         one.ask(ids(1, 129))
         loaded = sum(response.cached for _ in range(6) for response in one.call(generate, [ids(1, 129)] * 100, tokens=1))
-        self.assertLessEqual(600 * 128 - loaded, 0.005 * loaded)
+        self.assertEqual(loaded, 600 * 128)
         await_that("there were further ones after the first", lambda: verified() >= 2)
+        self.assertLessEqual(computed(), 0.005 * loaded + 64)

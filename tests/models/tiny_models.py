@@ -125,6 +125,25 @@ def llama_edited(folder):
 
 
 @maker
+def llama_awq(folder):
+    """In AWQ's format, without a list of the layers that are not quantised: vLLM then makes one from a set."""
+    llama(folder)
+    weights = load_file(folder / "model.safetensors")
+    for name in [name for name in weights if name.endswith("_proj.weight")]:
+        outputs, inputs = weights.pop(name).shape
+        parts = {
+            "qweight": torch.randint(-(1 << 31), 1 << 31, (inputs, outputs // 8), dtype=torch.int32),
+            "qzeros": torch.full((inputs // 128, outputs // 8), 0x78787878, dtype=torch.int32),
+            "scales": torch.full((inputs // 128, outputs), 0.04, dtype=torch.float16),
+        }
+        weights |= {name.replace("weight", part): tensor for part, tensor in parts.items()}
+    save_file(weights, folder / "model.safetensors", {"format": "pt"})
+    awq = {"quant_method": "awq", "bits": 4, "group_size": 128, "version": "gemm", "zero_point": True}
+    config = json.loads((folder / "config.json").read_text()) | {"quantization_config": awq}
+    (folder / "config.json").write_text(json.dumps(config))
+
+
+@maker
 def mamba2(folder):
     """Has no attention at all."""
     state = {"num_heads": 4, "head_dim": 64, "state_size": 16, "n_groups": 1, "chunk_size": 1024}

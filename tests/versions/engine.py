@@ -192,7 +192,8 @@ class Worker:
             sums.append(zlib.crc32(token.to_bytes(4, "little"), sums[-1] if sums else 0))
         expected = torch.zeros((len(tokens), 2 * HEAD), dtype=torch.int32)
         expected[:, 0] = self.weights
-        expected[:, 1] = torch.tensor(sums[: len(tokens)]) >> 1
+        # With more bits, some would be NaN.
+        expected[:, 1] = torch.tensor(sums[: len(tokens)]) >> 2
         return expected
 
     def sleep(self, **_) -> None:

@@ -15,7 +15,8 @@ from vllm.v1.worker.utils import allocate_kv_cache
 from engine import InThisProcess, Worker
 from shapes import Layer, Shape
 
-NOISE = torch.randint(256, (4 << 20,), dtype=torch.uint8, generator=torch.Generator().manual_seed(0))
+NOISE = torch.randint(256, (4 << 20,), dtype=torch.uint8, generator=torch.Generator().manual_seed(0)) & 0xBF
+"""Finite numbers of any type: none has the highest bit of its exponent."""
 
 
 def declare(layer: Layer, page_tokens: int, speculative: int):

@@ -1,0 +1,102 @@
+"""One of three engines computes wrongly. The others return to right responses and to hits, without an operator."""
+
+from processes import await_that, connector, tier
+
+from fleet import Fleet, ids
+from forked import generate
+
+SYSTEM = ids("system", 320)
+CHATS = [SYSTEM + ids(number, 20) for number in range(4)]
+DEFAULT = {"verify_share": None}
+
+
+def damage(llm, factor: float) -> None:
+    """As a faulty device or kernel: the result of the first layer's MLP is off by this factor from now on."""
+    model = llm.llm_engine.model_executor.driver_worker.get_model()
+    layer = next(layer for name, layer in model.named_modules() if name.endswith("layers.0.mlp"))
+    layer.register_forward_hook(lambda _, __, result: result * factor)
+
+
+def unsalted_and_right(engine, prompts):
+    """Send these at once. Returns the number of wrong responses, and the shortest hit."""
+    responses = engine.call(generate, prompts, tokens=4)
+    right = [engine.compute(prompt, tokens=4) for prompt in prompts]
+    return sum(one.tokens != other.tokens for one, other in zip(responses, right, strict=True)), min(
+        one.cached for one in responses
+    )
+
+
+class Healing(Fleet):
+    def three(self, model="llama", how=connector):
+        engines = [self.start(model, how, node=node, weft=DEFAULT) for node in (1, 2, 2)]
+        return [self.attached(engine) for engine in engines]
+
+    def heals(self, engine, bound: int, prompts=CHATS, *, forgets=False) -> int:
+        """Returns the number of wrong responses, which has to stay within the bound."""
+        rounds = []
+        for _ in range(bound // len(prompts) + 6):
+            if forgets:
+                engine.forget()
+            rounds.append(unsalted_and_right(engine, prompts))
+        wrong, hits = zip(*rounds, strict=True)
+        print(f"\n  wrong responses of each {len(prompts)}: {wrong}, shortest hits: {hits}", flush=True)
+        self.assertLessEqual(sum(wrong), bound)
+        self.assertEqual(wrong[-5:], (0,) * 5)
+        self.assertGreater(hits[-1], 0)
+        return sum(wrong)
+
+    def check_fleet(self, model: str, how, bound: int, *, forgets: bool):
+        faulty, first, second = self.three(model, how)
+        other = ids("other", 330)
+        faulty.call(damage, -2.0)
+        for prompt in ([*SYSTEM, 7], CHATS[0], other):
+            faulty.ask(prompt)
+        self.assertGreater(self.heals(first, bound, forgets=forgets), 0, "the fault has no effect")
+        self.heals(second, 0, forgets=forgets)
+        self.assertEqual(unsalted_and_right(second, [other])[0], 0, "what else it has stored is checked before it is used")
+        self.await_shown("doctor", f"{faulty.name} is at fault")
+
+        faulty.ask(ids("later"))
+        self.assertEqual(first.ask(ids("later")), first.compute(ids("later")), "it no longer stores")
+        for engine in (faulty, first, second):
+            engine.stop()
+        self.await_shown("doctor", f"{faulty.name} was at fault")
+        wrong, hit = unsalted_and_right(self.engine(model, how), CHATS)
+        self.assertEqual(wrong, 0)
+        self.assertGreater(hit, 0, "a new engine finds the right blocks")
+
+    def test_with_blocks_that_the_devices_keep(self):
+        self.check_fleet("llama", connector, 12, forgets=False)
+
+    def test_with_recurrent_states(self):
+        self.check_fleet("qwen35", connector, 12, forgets=True)
+
+    def test_with_the_tier(self):
+        """It is asked once for a whole batch."""
+        self.check_fleet("llama", tier, 36, forgets=True)
+
+    def test_a_faulty_verifier_does_not_empty_the_cache(self):
+        faulty, first, second = self.three()
+        prompts = [ids(number) for number in range(4)]
+        right = first.call(generate, prompts)
+        faulty.call(damage, -2.0)
+        for _ in range(10):
+            faulty.call(generate, prompts)
+        self.assertIn("stored KV deviates", faulty.log.read_text())
+        self.await_shown("doctor", "no further engine has said yet who is right")
+        for _ in range(2):
+            self.assertEqual([one.tokens for one in second.call(generate, prompts)], [one.tokens for one in right])
+        self.await_shown("doctor", f"{faulty.name} is at fault: it computes other KV than")
+        self.assertEqual(self.engine().call(generate, prompts), [one._replace(cached=384) for one in right])
+
+    def test_nan_is_never_served(self):
+        for model, how, factor in (("llama", connector, "nan"), ("qwen35", connector, "inf"), ("llama", tier, "nan")):
+            with self.subTest(model=model, how=how.__name__):
+                refused = self.counter("weft_node_non_finite_blocks_total")
+                faulty, healthy = (self.engine(model, how, weft={"verify_share": 0}) for _ in range(2))
+                faulty.call(damage, float(factor))
+                faulty.ask(ids(1))
+                self.assertEqual(healthy.ask(ids(1)), healthy.compute(ids(1)))
+                self.assertGreater(healthy.ask_anew(ids(1)).cached, 0)
+                await_that("the node counts it", refused)
+            self.doCleanups()

@@ -1,0 +1,105 @@
+"""Equal engines share blocks, however their settings are spelt, and wherever they run."""
+
+import json
+import re
+from unittest import mock
+
+from processes import connector, tier
+
+from fleet import Fleet, ids
+from forked import scheduler
+
+
+def pod(number: int) -> dict:
+    address = f"127.0.9.{number}"
+    of_vllm = {"VLLM_HOST_IP": address, "VLLM_NIXL_SIDE_CHANNEL_HOST": address, "VLLM_IMAGE_TAG": f"build-{number}"}
+    return {"HOSTNAME": f"pod-{number}", "POD_IP": address, "PYTHONHASHSEED": str(number)} | of_vllm
+
+
+def sleep(llm) -> None:
+    llm.sleep(level=1)
+    llm.wake_up()
+
+
+def pause(llm) -> None:
+    core = llm.llm_engine.engine_core.engine_core
+    core.pause_scheduler(mode="abort", clear_cache=True)
+    core.resume_scheduler()
+
+
+def selecting(backend: str):
+    """vLLM has one backend for CPUs. On GPUs it selects one by the device."""
+    return lambda: mock.patch("weft_kv.vllm.devices._backends", lambda _: {backend}).start()
+
+
+class Sharing(Fleet):
+    def shares(self, one, two, seed=1):
+        one.ask(ids(seed))
+        self.assertEqual(two.ask(ids(seed)), one.ask(ids(seed)))
+
+    def test_replicas_of_a_quantised_model_in_pods_of_their_own(self):
+        spelt_out = {"VLLM_USE_DEEP_GEMM": "1", "VLLM_DISABLE_COMPILE_CACHE": "0", "HOME": str(self.root)}
+        one = self.start("llama_awq", variables=pod(1))
+        two = self.start("llama_awq", node=2, variables=pod(2) | spelt_out, trust_remote_code=True, kv_cache_dtype="auto")
+        self.shares(self.attached(one), self.attached(two))
+
+    def test_prefill_and_decode_engines_and_one_that_allows_adapters(self):
+        prefill = self.start(all2all_backend="deepep_high_throughput", max_num_batched_tokens=1024)
+        decode = self.start(all2all_backend="deepep_low_latency", enable_lora=True, max_lora_rank=32)
+        self.shares(self.attached(prefill), self.attached(decode))
+
+    def test_a_sleep_or_a_pause_keeps_the_cache_and_a_request_to_clear_it_does_not(self):
+        for how in (connector, tier):
+            with self.subTest(how=how.__name__):
+                one = self.engine(how=how)
+                right = one.ask(ids(1))._replace(cached=384)
+                for rest in (sleep, pause):
+                    one.call(rest)
+                    self.assertEqual(one.ask(ids(1)), right)
+                one.call(lambda llm: scheduler(llm).reset_prefix_cache(reset_connector=True))
+                self.assertEqual(one.ask(ids(1)).cached, 0)
+
+    def test_engines_with_other_attention_backends_stay_apart(self):
+        one, two = (self.engine(prepare=selecting(backend)) for backend in ("FLASH_ATTN", "FLASHINFER"))
+        one.ask(ids(1))
+        self.assertEqual(two.ask(ids(1)).cached, 0)
+        self.await_shown("doctor", "attention_backends")
+        self.assertNotEqual(*(self.cache_id(engine) for engine in (one, two)))
+
+    def cache_id(self, engine) -> float:
+        return self.cluster.metric(1, f'weft_node_engine_cache_id{{engine="{engine.name}",model="{self.name}"}}')
+
+    def declared_by_doctor(self, **settings):
+        """Start an engine with these settings and with what `weft doctor` prints about such an engine."""
+        apart = self.engine(**settings)
+        self.await_shown("doctor", '"harmless"')
+        line = re.search(r'"harmless": (\{.*?\})', self.weft("doctor").stdout)[1]
+        apart.stop()
+        return self.engine(weft={"harmless": json.loads(line)}, **settings)
+
+    def test_a_declaration_is_verified_and_then_trusted(self):
+        one, verified = self.engine(), self.counter("weft_node_verified_tokens_total")
+        one.ask(ids(1))
+        two = self.declared_by_doctor(additional_config={"novelty": 1})
+        self.assertEqual(two.ask(ids(1)), one.ask(ids(1)))
+        self.assertGreater(verified(), 0)
+        self.assertEqual(self.cache_id(one), self.cache_id(two))
+        self.shares(two, one, seed=2)
+
+    def test_a_false_declaration_causes_no_wrong_response(self):
+        one = self.engine("phi3_longrope")
+        right = one.ask(ids(1))._replace(cached=384)
+        two = self.declared_by_doctor(model="phi3_longrope", max_model_len=2048)
+        two.ask(ids(2))
+        self.assertEqual(two.ask(ids(1)).tokens, two.compute(ids(1)).tokens)
+        self.assertIn("gives up the setting 'harmless'", two.log.read_text())
+        two.ask_anew(ids(3))
+        self.assertEqual(two.ask_anew(ids(3)).cached, 384, "it has a cache of its own")
+        self.assertEqual([one.ask_anew(ids(1)), one.ask(ids(2)).cached], [right, 0])
+
+    def test_doctor_notices_equal_weights_under_other_names(self):
+        self.engine()
+        self.name = "alias"
+        self.engine()
+        self.await_shown("doctor", "have equal weights")
+        self.assertIn('"model": "alias"', self.weft("doctor").stdout)
