@@ -173,9 +173,9 @@ twins: build versions-tools ## compare engines with weft and without under the s
 	@status=0; $(if $(SEED),$(call twins_of_classes,1,$(SEED),0),$(call twins_of_classes,$(SEEDS),0,$(SEEDS)) \
 		for test in test_whole test_sglang_twins test_served; do $(TEST_TWINS) $$test || status=1; done;) exit $$status
 
-measurements: setup versions-tools ## measure honest and faulty deviations of KV, the checksum of weights, and bytes a token (downloads a small model)
+measurements: setup versions-tools ## measure honest and faulty deviations of KV, the checksum of weights, and bytes a token (downloads two small models)
 	$(WEFT_FOR_TESTS) --lib
-	$(TEST_MODELS) tolerance sizes
+	$(TEST_MODELS) tolerance quantised sizes
 
 versions: setup ## test the connector with the classes of versions of vLLM, without a model (VLLM="0.33.0 0.34.0"; installs the engines, 4 GB)
 	@$(MAKE) --no-print-directory versions-tools

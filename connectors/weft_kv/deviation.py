@@ -1,7 +1,7 @@
 """How far KV that an engine has computed is from what was stored under the same name, and how far it may be.
 
 A deviation is 0 for equal numbers, and about 1.4 for unrelated ones. It does not depend on their order, which only the kernels
-know. ``tests/models/tolerance.py`` measures the honest deviations from which the tolerances are derived.
+know. ``make measurements`` gives the honest deviations from which the tolerances are derived.
 """
 
 from __future__ import annotations
