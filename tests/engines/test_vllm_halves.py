@@ -13,6 +13,7 @@ from vllm.v1.kv_offload.base import ReqContext, make_offload_key
 from weft_kv import Contract
 from weft_kv.misses import Misses
 from weft_kv.settings import Settings
+from weft_kv.verification import Verifier
 from weft_kv.vllm.contract import ORDER
 from weft_kv.vllm.groups import Group
 from weft_kv.vllm.layers import Layer, RankCache, in_order
@@ -22,6 +23,7 @@ from weft_kv.vllm.orders import LoadOrder, SaveOrder, Transfer
 from weft_kv.vllm.pages import Pages
 from weft_kv.vllm.plan import make_plan
 from weft_kv.vllm.worker import WorkerHalf
+from weft_kv.withholding import Withholding
 
 from processes import await_that
 
@@ -77,12 +79,16 @@ class Stored:
     def __init__(self, keys):
         self.keys = keys
         self.misses = Misses(TOKENS)
+        self.comparable = {}
 
     def find(self, _client, keys):
         return next((count for count, key in enumerate(keys) if key not in self.keys), len(keys))
 
     def find_each(self, _client, keys):
         return [key in self.keys for key in keys]
+
+
+TRUSTING = Withholding(Verifier(None, 0, TOKENS, None))
 
 
 class Halves(unittest.TestCase):
@@ -164,7 +170,9 @@ class Halves(unittest.TestCase):
         rows = Rows(
             None, SimpleNamespace(groups=[]), memory, self.contract, Settings(staging_bytes=2 * LAYER.page_bytes), Counter()
         )
-        chunks, names = SimpleNamespace(client=self.node, withheld=()), [b"a", b"b", b"c"]
+        rows.comparable = {}
+        self.node.with_numbers = lambda _: self.node
+        chunks, names = SimpleNamespace(client=self.node, withheld=(), withholding=TRUSTING), [b"a", b"b", b"c"]
         self.assertEqual(rows.store(chunks, SimpleNamespace(keys=names, chunk_ids=np.array([3, 1, 2])), names), 3)
         self.assertEqual(rows.load(chunks, SimpleNamespace(keys=names, chunk_ids=np.array([0, 4, 5])), names), 3)
         self.assertTrue((memory[[0, 4, 5]] == expected).all())
@@ -175,7 +183,9 @@ class Halves(unittest.TestCase):
         for chunk in range(9):
             context.set_offload_key_position(every[chunk], (chunk + 1) * TOKENS)
             context.set_offload_key_position(window[chunk], (chunk + 1) * TOKENS)
-        requests = SimpleNamespace(known=lambda _: SimpleNamespace(client=None, hashes=lambda keys, _: keys))
+        requests = SimpleNamespace(
+            known=lambda _: SimpleNamespace(client=None, hashes=lambda keys, _: keys, withholding=TRUSTING)
+        )
         lookups = Lookups("weft", Stored({window[5], window[6], window[8]}), requests)
         self.addCleanup(lookups.shutdown)
         asked = every[7:] + window[8:0:-1]
