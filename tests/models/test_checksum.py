@@ -14,6 +14,7 @@ import torch
 from weft_kv import checksum, identity, verdicts
 from weft_kv.deviation import Nvfp4, ScaledLatent, deviation, tolerance
 from weft_kv.experts import MovableExperts
+from weft_kv.vllm import loaded
 
 
 class Checksum(unittest.TestCase):
@@ -54,6 +55,19 @@ class Experts(unittest.TestCase):
         self.assertFalse(are_only_moved(*weights(moved, 2 * norm)))
         moved[1, 2, 3] += 1
         self.assertFalse(are_only_moved(*weights(moved)))
+
+    def test_a_rank_of_vllm_keeps_its_checksum_only_if_it_balances_experts(self):
+        for is_balanced in (True, False):
+            model = torch.nn.Module()
+            model.experts = torch.nn.Parameter(torch.randn((4, 4, 4), generator=torch.manual_seed(0)))
+            model.get_expert_weights = lambda model=model: [model.experts.data.view(4, -1)]
+            config = SimpleNamespace(speculative_config=None, parallel_config=SimpleNamespace(enable_eplb=is_balanced))
+            worker = SimpleNamespace(vllm_config=config, get_model=lambda model=model: model)
+            started = loaded.weights_checksum(worker)
+            model.experts.data.copy_(model.experts.data[[1, 0, 2, 2]])
+            self.assertEqual(loaded.weights_checksum(worker) == started, is_balanced)
+            model.experts.data[0] *= 2
+            self.assertNotEqual(loaded.weights_checksum(worker), started)
 
 
 def as_bytes(numbers, dtype):
