@@ -19,6 +19,8 @@ weft | weft-*) version= ;;
     [ "$version" != 0 ] || version=0.$CARGO_PKG_VERSION_MINOR
     ;;
 esac
+# The programs' build script is no program.
+[ "$CARGO_PKG_NAME ${CARGO_CRATE_NAME-}" != 'weft build_script_build' ] || exec "$@"
 case $CARGO_PKG_NAME in
 weft-router | weft-engines | weft-prompts | weft-policy | weft-tokens | weft-types | weft-allocator | tokio | hyper | http | \
     httparse | bytes | mio | arc-swap | atomic-waker | futures-util | prometheus | want) kind=profiled code=linker-plugin-lto ;;

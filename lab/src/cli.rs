@@ -19,7 +19,7 @@ const GOAL_MISSED: u8 = 1;
 
 /// weft's laboratory: a cluster to try, simulated engines, and benchmarks.
 #[derive(Debug, clap::Parser)]
-#[command(version, about, max_term_width = 110, arg_required_else_help = true)]
+#[command(version = weft_version::described(), about, max_term_width = 110, arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -62,7 +62,7 @@ pub(crate) fn abort_on_panic(role: &'static str) {
         eprintln!(
             "weft {role} {version} met a bug and stops, so that it does not serve from a broken state.\n\
              Nothing acknowledged is lost: restart it. Please report the lines above with the version.",
-            version = env!("CARGO_PKG_VERSION"),
+            version = weft_version::described(),
         );
         std::process::abort();
     }));

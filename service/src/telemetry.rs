@@ -108,8 +108,10 @@ fn filter(level: &str) -> Result<EnvFilter, TelemetryError> {
 
 /// Creates a registry with the metrics that every process has.
 fn registry() -> Registry {
-    let opts = Opts::new("weft_build_info", "1, with the version of the program.");
-    let info = IntGauge::with_opts(opts.const_label("version", env!("CARGO_PKG_VERSION")));
+    let opts =
+        Opts::new("weft_build_info", "1, with the version of the program, and the commit that it was built from.");
+    let opts = opts.const_label("commit", weft_version::commit());
+    let info = IntGauge::with_opts(opts.const_label("version", weft_version::VERSION));
     let info = info.expect("a constant name and label are valid");
     let registry = Registry::new();
     info.set(1);

@@ -33,7 +33,16 @@ impl Release {
     #[must_use]
     pub fn ours() -> Self {
         let speaks = speaks();
-        Self { version: env!("CARGO_PKG_VERSION").to_owned(), speaks: (speaks.min(), speaks.max()) }
+        Self {
+            version: format!("{}+{}", weft_version::VERSION, weft_version::commit()),
+            speaks: (speaks.min(), speaks.max()),
+        }
+    }
+
+    /// Version of the program; from 0.2.0 on with its commit, as in `0.2.0+48ee7d3d`.
+    #[must_use]
+    pub fn version(&self) -> &str {
+        &self.version
     }
 
     /// Whether processes of the two releases can talk to each other.

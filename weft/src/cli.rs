@@ -9,7 +9,7 @@ use crate::top::TopArgs;
 
 /// weft keeps the KV cache that inference engines compute, for any engine of the cluster to load again.
 #[derive(Debug, clap::Parser)]
-#[command(version, about, max_term_width = 110, arg_required_else_help = true)]
+#[command(version = weft_version::described(), about, max_term_width = 110, arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,

@@ -27,6 +27,7 @@ use crate::cli::{Cli, Command};
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
+    weft_version::set_commit(env!("BUILT_COMMIT"));
     output::guarded(|| {
         if lab::is_asked(std::env::args_os()) {
             return lab::hand_over();

@@ -18,6 +18,7 @@ mod node;
 mod pin;
 mod prompt;
 mod push;
+mod releases;
 mod roles;
 mod sampled;
 mod status;

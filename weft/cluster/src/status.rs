@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join_all, join4};
 use serde_json::{Value, json};
 use weft_metadata_proto::v1::StatusResponse;
 use weft_node::{AskCompression, CompressedTier, CompressedTiers, Inventory, InventoryRequest, InventoryResponse};
@@ -12,7 +12,10 @@ use weft_types::{HolderGrant, HolderKey, NodeId, NodeSpec, Roster, Tier};
 
 use crate::cluster::{Cluster, OperatorArgs, target};
 use crate::identities::IdentitySummary;
-use crate::metadata::status::{StatusResults, ask, blocks, freshest, id_and_state, leader_of, members_as_json, reader};
+use crate::metadata::status::{
+    StatusResults, answering, ask, blocks, freshest, id_and_state, leader_of, members_as_json, reader,
+};
+use crate::releases;
 use crate::table::{Table, mib};
 
 /// Most holders that the text output lists: two screens. A fleet has thousands.
@@ -30,20 +33,25 @@ const DEADLINE: Duration = Duration::from_secs(2);
 
 /// Asks members and nodes, and prints their answers.
 pub(crate) async fn run(operator: &OperatorArgs) -> anyhow::Result<()> {
-    let (answers, roster, held, compressed, identities) = operator
+    let (answers, roster, held, compressed, identities, releases) = operator
         .with(async |cluster| {
             let answers = ask(cluster).await?;
             let roster = reader(cluster, &answers).roster(DEADLINE).await;
             let roster = roster.context("the members answer, but none returns the list of nodes")?;
             let identities = IdentitySummary::ask(cluster, &roster, roster.nodes.values().take(NODES_ASKED_MAX));
-            let (held, compressed, identities) =
-                join3(inventories(cluster, &roster), compression(cluster, &roster), identities).await;
-            anyhow::Ok((answers, roster, held, compressed, identities))
+            let members = answering(&answers);
+            let releases =
+                releases::ask(&cluster.fabric, &members, roster.nodes.values().take(NODES_ASKED_MAX), NODE_WITHIN);
+            let (held, compressed, identities, releases) =
+                join4(inventories(cluster, &roster), compression(cluster, &roster), identities, releases).await;
+            anyhow::Ok((answers, roster, held, compressed, identities, releases))
         })
         .await?;
     let mut json = as_json(&answers, &roster, &held, &compressed);
     let mut text = as_text(&answers, &roster, &held, &compressed);
     identities.append_to(&mut json, &mut text);
+    json["versions"] = json!(releases::by_version(&releases));
+    text.push_str(&format!("\n{}", releases::table(&releases)));
     operator.print(&json, &text);
     Ok(())
 }

@@ -9,5 +9,6 @@ use weft_allocator::Allocator;
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
+    weft_version::set_commit(env!("BUILT_COMMIT"));
     weft_lab::main()
 }

@@ -7,10 +7,11 @@ use crate::manifests::{is_optional, members, section};
 /// Crate → crates that it may depend on. All except `weft-service` may also depend on `weft-types`.
 const LADDER: &[(&str, &[&str])] = &[
     ("weft-types", &[]),
-    ("weft-service", &[]),
+    ("weft-version", &[]),
+    ("weft-service", &["weft-version"]),
     ("weft-compress", &[]),
     ("weft-transport-proto", &["weft-compress"]),
-    ("weft-transport", &["weft-transport-proto"]),
+    ("weft-transport", &["weft-transport-proto", "weft-version"]),
     ("weft-index", &[]),
     ("weft-metadata-state", &["weft-index"]),
     ("weft-metadata-proto", &["weft-index"]),
@@ -99,6 +100,7 @@ const LADDER: &[(&str, &[&str])] = &[
         "weft-lab",
         &[
             "weft-command",
+            "weft-version",
             "weft-engine-model",
             "weft-engine-sim",
             "weft-policy",

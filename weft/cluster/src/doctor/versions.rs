@@ -3,24 +3,17 @@
 
 use std::net::SocketAddr;
 
-use futures_util::future::join_all;
-use weft_transport::{AskRelease, Fabric, Release, Target};
-use weft_types::{Role, Roster};
+use weft_transport::{Fabric, Release};
+use weft_types::Roster;
 
 use super::cluster::{ASKED_MAX, NODE_WITHIN};
 use super::finding::Finding;
-use crate::cluster::target;
+use crate::releases;
 
 /// Asks members and nodes for their releases, and compares them.
 pub(super) async fn check(fabric: &Fabric, members: &[SocketAddr], roster: &Roster) -> Finding {
-    let members =
-        members.iter().map(|addr| (format!("member {addr}"), Target { addr: *addr, role: Role::Metadata, name: None }));
-    let nodes = roster.nodes.values().take(ASKED_MAX).map(|node| (node.id.to_string(), target(node)));
-    let ask = async |(name, target): (String, Target)| {
-        // Other checks report members and nodes that do not answer.
-        Some((name, fabric.call::<AskRelease>(&target, &(), NODE_WITHIN).await.ok()?))
-    };
-    let parts: Vec<_> = join_all(members.chain(nodes).map(ask)).await.into_iter().flatten().collect();
+    // Other checks report members and nodes that do not answer.
+    let parts = releases::ask(fabric, members, roster.nodes.values().take(ASKED_MAX), NODE_WITHIN).await;
     compare(&Release::ours(), &parts)
 }
 
