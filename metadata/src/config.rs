@@ -57,7 +57,8 @@ pub struct Config {
     #[serde(default = "node_lease_default", with = "duration")]
     pub node_lease: Duration,
     /// Time after which an endpoint is removed if its node is gone and does not come back. Until then the engine may
-    /// serve without its node. Default `24h`; a change of leader restarts the count.
+    /// serve without its node. Routers have it removed sooner if it does not (`health.lost_after`).
+    /// Default `24h`; a change of leader restarts the count.
     #[serde(default = "endpoint_grace_default", with = "duration")]
     pub endpoint_grace: Duration,
     /// Maximum number of distinct blocks that the directory lists. If nodes hold more, they list a sample, beginning

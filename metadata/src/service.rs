@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `Join`, `KeepAlive`, `Leave` | node | only for itself: its certificate's name is the node's |
 //! | `PutEndpoint`, `RemoveEndpoint` | node | only endpoints attached to it |
+//! | `ForgetEndpoint` | router | only endpoints that no node reports for |
 //! | `Report` | node | only holders of its tiers and of endpoints attached to it |
 //! | `Digests` | node | as for `Report` |
 //! | `Allowance` | node | only for itself |
@@ -67,6 +68,7 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 pub(crate) const PROPOSALS_MAX: usize = 2048;
 
 const NODES: &[Role] = &[Role::Node];
+const ROUTERS: &[Role] = &[Role::Router];
 const WATCHERS: &[Role] = &[Role::Router, Role::Node];
 const READERS: &[Role] = &[Role::Node, Role::Router, Role::Admin];
 const OPERATORS: &[Role] = &[Role::Admin];
@@ -112,6 +114,7 @@ impl Service {
         let routes = rpc!(routes, Leave, NODES, leave);
         let routes = rpc!(routes, PutEndpoint, NODES, put_endpoint);
         let routes = rpc!(routes, RemoveEndpoint, NODES, remove_endpoint);
+        let routes = rpc!(routes, ForgetEndpoint, ROUTERS, forget_endpoint);
         let routes = rpc!(routes, Report, NODES, report);
         let routes = rpc!(routes, Digests, NODES, digests);
         let routes = rpc!(routes, Lookup, READERS, lookup);
@@ -204,6 +207,20 @@ impl Service {
             return Ok(Reply::Done(()));
         }
         reply(self.propose(|at| Command::RemoveEndpoint { at, endpoint, incarnation }).await?, done)
+    }
+
+    async fn forget_endpoint(&self, peer: &Peer, request: RemoveEndpointRequest) -> HandlerResult<Reply<()>> {
+        let RemoveEndpointRequest { endpoint, incarnation, .. } = request;
+        if self.group.leadership().is_none() {
+            return Ok(Reply::NotLeader { leader: self.group.leader_addr() });
+        }
+        let roster = self.group.machine.read_view().roster.clone();
+        // Another router may have been first, and the engine may have started again since.
+        if roster.endpoints.get(&endpoint).is_none_or(|spec| spec.incarnation != incarnation || spec.node.is_none()) {
+            return Ok(Reply::Done(()));
+        }
+        info!(%endpoint, by = %peer.name, "a router has found an endpoint lost");
+        reply(self.propose(|at| Command::ForgetEndpoint { at, endpoint }).await?, done)
     }
 
     async fn report(&self, peer: &Peer, request: ReportRequest) -> HandlerResult<Reply<Vec<ReportAck>>> {

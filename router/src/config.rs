@@ -196,6 +196,10 @@ pub struct HealthConfig {
     /// so once, it also passes with 404 or 405: not all engines have this path. For those, set one that they have, such
     /// as `/v1/models`: otherwise, they pass for as long as they answer at all.
     pub path: String,
+    /// Time after which an engine counts as lost with its host, if it is out and its node is gone. The router then has it
+    /// removed from the roster. Default 5 min.
+    #[serde(with = "duration")]
+    pub lost_after: Duration,
 }
 
 impl Config {
@@ -253,7 +257,13 @@ impl Default for Config {
 
 impl Default for HealthConfig {
     fn default() -> Self {
-        Self { every: Duration::from_secs(1), within: Duration::from_secs(8), failures: 3, path: "/health".to_owned() }
+        Self {
+            every: Duration::from_secs(1),
+            within: Duration::from_secs(8),
+            failures: 3,
+            path: "/health".to_owned(),
+            lost_after: Duration::from_secs(300),
+        }
     }
 }
 

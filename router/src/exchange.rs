@@ -517,6 +517,7 @@ mod tests {
             let served = ["e1", "e2"].map(|id| Served {
                 endpoint: Arc::new(Endpoint::new(id.parse().unwrap(), "http://e", None).unwrap()),
                 node: None,
+                host: None,
                 tier_tokens: 0,
                 contract: None,
                 key: None,
@@ -535,7 +536,7 @@ mod tests {
                 exchange.record_status(StatusCode::OK);
             }
             drop(exchange);
-            assert_eq!(endpoint.avoided(Instant::now()) > Some(Duration::ZERO), is_late);
+            assert_eq!(endpoint.state(Instant::now()) == weft_engines::endpoint::State::Late, is_late);
         }
     }
 }

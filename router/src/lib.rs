@@ -40,6 +40,7 @@ mod gateway;
 mod health;
 mod hub;
 mod listener;
+mod lost_engines;
 mod metrics;
 mod operators;
 mod other_routers;

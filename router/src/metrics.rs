@@ -60,7 +60,8 @@ metrics! {
         others_in_flight: IntGauge("weft_router_others_in_flight_requests"),
         /// Known endpoints, by state. full, late: others are preferred; unheard: it has not listed its models yet;
         /// failing: it fails requests, but still gets them, since no other endpoint serves its model; out: it fails
-        /// probes or requests, and gets none; asleep: vLLM sleeps; paused: by an operator.
+        /// probes or requests, and gets none; asleep: vLLM sleeps; paused: by an operator; unready: its pod is
+        /// terminating or not ready; replaced: another engine has its address.
         endpoints: IntGaugeVec("weft_router_endpoints"; "state"),
         hints: HintCounts,
         keeps: KeepCounts,

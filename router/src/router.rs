@@ -37,6 +37,7 @@ use crate::console;
 use crate::ext_proc::{self, ExtProcConfig};
 use crate::gateway::Gateway;
 use crate::listener::Listener;
+use crate::lost_engines;
 use crate::operators;
 use crate::other_routers;
 use crate::server::Server;
@@ -150,6 +151,7 @@ impl Router {
 
         let stop = CancellationToken::new();
         let ending = stop.clone().drop_guard();
+        let rosters = residency.rosters();
         let built = Built::new(&config, loaded, telemetry, residency, metadata.as_ref(), &stop)?;
         let gateway = Arc::clone(&built.gateway);
         gateway.settling.store(listener.is_shared, Ordering::Relaxed);
@@ -178,6 +180,11 @@ impl Router {
             let ca = built.gateway_ca.clone();
             ext_proc::start(listener, tls, ca, Arc::clone(&gateway)).map_err(error)
         });
+        if let Some(Metadata { client, .. }) = &metadata {
+            let removing =
+                lost_engines::remove(Arc::clone(&gateway), client.clone(), rosters, config.health.lost_after);
+            tokio::spawn(stop.clone().run_until_cancelled_owned(removing));
+        }
         let (follower, fabric) = metadata.map(|metadata| (metadata.follower, metadata.fabric)).unzip();
         let loading = Some(built.run(config.health, follower, &stop));
         other_routers::follow(fabric.clone(), &config.routers, &gateway, &stop);

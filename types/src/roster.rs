@@ -98,6 +98,20 @@ pub struct Roster {
 }
 
 impl Roster {
+    /// Endpoints that a node has registered, and that none reports for now. Their engines may serve on while the node is
+    /// down, or be lost with its host.
+    #[must_use]
+    pub fn orphans(&self) -> BTreeSet<&EndpointId> {
+        let mut orphans: BTreeSet<_> =
+            self.endpoints.values().filter(|one| one.node.is_some()).map(|one| &one.id).collect();
+        for grant in self.holders.values() {
+            if let HolderKey::Device { endpoint, .. } = &grant.key {
+                orphans.remove(endpoint);
+            }
+        }
+        orphans
+    }
+
     /// The model keys under which engines that attached with this contract store and look up blocks now: the contract's
     /// own, and one for each revision of weights that have changed since. None if the contract is only that of a
     /// revision. If its engines have stopped, blocks are left under its own.

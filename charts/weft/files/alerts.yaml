@@ -307,7 +307,7 @@ groups:
           description: Routers were running within the last day. Now they are down, or Prometheus does not find them.
           runbook_url: docs/runbooks/WeftNoRouters.md
       - alert: WeftNoEngines
-        expr: sum by (namespace) (weft_router_endpoints{state=~"healthy|full|late|failing"}) == 0
+        expr: sum by (namespace) (weft_router_endpoints{state=~"healthy|full|late|failing|unready"}) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -315,7 +315,7 @@ groups:
           description: Every request is refused.
           runbook_url: docs/runbooks/WeftNoEngines.md
       - alert: WeftEnginesOut
-        expr: max by (namespace) (weft_router_endpoints{state=~"failing|out|unheard"}) > 0
+        expr: max by (namespace) (weft_router_endpoints{state=~"failing|out|unheard|replaced"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -34,6 +34,7 @@ pub(super) fn check(input: (u8, &[u8])) {
         Leave::ID => both::<Leave>(bytes),
         PutEndpoint::ID => both::<PutEndpoint>(bytes),
         RemoveEndpoint::ID => both::<RemoveEndpoint>(bytes),
+        ForgetEndpoint::ID => both::<ForgetEndpoint>(bytes),
         Report::ID => both::<Report>(bytes),
         Lookup::ID => both::<Lookup>(bytes),
         LastCopies::ID => both::<LastCopies>(bytes),

@@ -170,6 +170,20 @@ impl MetadataClient {
         self.write::<method::RemoveEndpoint, _>(&request, deadline).await
     }
 
+    /// Removes an engine replica that is lost with its node. For routers.
+    ///
+    /// # Errors
+    /// No leader answered in time, or a node reports for the engine.
+    pub async fn forget_endpoint(
+        &self,
+        endpoint: &EndpointId,
+        incarnation: Incarnation,
+        deadline: Duration,
+    ) -> Result<(), MetadataError> {
+        let request = RemoveEndpointRequest { endpoint: endpoint.clone(), incarnation };
+        self.write::<method::ForgetEndpoint, _>(&request, deadline).await
+    }
+
     /// Sends reports to the leader. Returns one ack per report, in order, after they are committed. After an error,
     /// send the same reports again.
     ///

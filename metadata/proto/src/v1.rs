@@ -3,7 +3,7 @@
 //! | method | answered by | purpose |
 //! |---|---|---|
 //! | `Join`, `KeepAlive`, `Leave` | leader | membership of node daemons in the roster |
-//! | `PutEndpoint`, `RemoveEndpoint` | leader | membership of engine replicas in the roster |
+//! | `PutEndpoint`, `RemoveEndpoint`, `ForgetEndpoint` | leader | membership of engine replicas in the roster |
 //! | `Report` | leader, after commit | numbered reports of blocks stored and removed |
 //! | `Digests` | leader | compares the blocks a holder has with those the directory lists for it |
 //! | `Allowance` | leader | how many of its blocks a node may list |

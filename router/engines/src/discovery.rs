@@ -12,6 +12,7 @@ mod config;
 mod dns;
 mod file;
 mod kubernetes;
+mod pods;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ use weft_types::EndpointId;
 
 pub use self::config::{DnsConfig, EndpointConfig, KubernetesConfig, SourcesConfig};
 pub use self::file::check as check_file;
+use self::pods::FoundPod;
+pub(crate) use self::pods::Pods;
 use crate::endpoint::{Endpoint, UrlError, place, trimmed};
 use crate::faults::Faults;
 use crate::kv_events::KvEventsConfig;
@@ -47,8 +50,15 @@ pub struct FoundEngine {
     pub key: Option<Arc<EngineKey>>,
 }
 
-/// Engines that each source has found; `None`: it has not answered yet.
-pub(crate) type Sources = Vec<Option<Vec<FoundEngine>>>;
+/// What one source has found.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Found {
+    pub(crate) engines: Vec<FoundEngine>,
+    pub(crate) pods: Vec<FoundPod>,
+}
+
+/// What each source has found; `None`: it has not answered yet.
+pub(crate) type Sources = Vec<Option<Found>>;
 
 /// All sources of engines, and what each has found.
 #[derive(Debug)]
@@ -71,7 +81,8 @@ impl Discovery {
         faults: &Arc<Faults>,
         stop: &CancellationToken,
     ) -> Result<Self, UrlError> {
-        let all = watch::Sender::<Sources>::new(vec![Some(config.endpoints.iter().map(FoundEngine::from).collect())]);
+        let listed: Vec<_> = config.endpoints.iter().map(FoundEngine::from).collect();
+        let all = watch::Sender::<Sources>::new(vec![Some(listed.into())]);
         let next = || {
             all.send_modify(|all| all.push(None));
             Finds { source: all.borrow().len() - 1, all: all.clone() }
@@ -94,7 +105,7 @@ impl Discovery {
     /// Whether there is neither an engine nor a source of any.
     pub fn is_empty(&self) -> bool {
         let all = self.0.borrow();
-        all.len() == 1 && all[0].as_ref().is_some_and(Vec::is_empty)
+        all.len() == 1 && all[0].as_ref().is_some_and(|found| found.engines.is_empty())
     }
 
     /// Whether each source has answered at least once.
@@ -130,9 +141,16 @@ impl From<&EndpointConfig> for FoundEngine {
     }
 }
 
+impl From<Vec<FoundEngine>> for Found {
+    fn from(engines: Vec<FoundEngine>) -> Self {
+        Self { engines, pods: Vec::new() }
+    }
+}
+
 impl Finds {
     /// Replaces the engines that the source found before.
-    fn put(&self, found: Vec<FoundEngine>) {
+    fn put(&self, found: impl Into<Found>) {
+        let found = found.into();
         self.all.send_if_modified(|all| {
             let changed = all[self.source].as_ref() != Some(&found);
             all[self.source] = Some(found);

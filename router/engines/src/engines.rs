@@ -13,6 +13,7 @@
 mod ask;
 mod engine;
 pub(crate) mod limits;
+mod registrations;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -31,7 +32,7 @@ use weft_types::{EndpointId, EndpointSpec, Incarnation, Roster};
 
 use self::ask::{Answered, ask, ask_limits};
 pub use self::engine::Engine;
-use crate::discovery::{FoundEngine, Sources};
+use crate::discovery::{FoundEngine, Pods, Sources};
 use crate::endpoint::{Endpoint, Program, place, trimmed};
 use crate::kv_events::Published;
 use crate::models::{Aliases, Models, Tokenizers};
@@ -58,6 +59,8 @@ pub struct Engines {
     pub paused: Paused,
     /// Current faults of engines and models. Each is logged once, when it appears.
     faults: BTreeSet<String>,
+    /// Engines whose lists were taken in, and have yet to be passed on.
+    newly_listed: Vec<Arc<Endpoint>>,
 }
 
 /// What [`Engines`] need to know of the configuration.
@@ -88,8 +91,21 @@ impl Engines {
         tokenizers: watch::Receiver<Tokenizers>,
         published: Option<Arc<Published>>,
     ) -> Self {
-        let (known, models, paused, faults) = Default::default();
-        Self { rosters, sources, upstream, trust, tokenizers, config, published, known, models, paused, faults }
+        let (known, models, paused, faults, newly_listed) = Default::default();
+        Self {
+            rosters,
+            sources,
+            upstream,
+            trust,
+            tokenizers,
+            config,
+            published,
+            known,
+            models,
+            paused,
+            faults,
+            newly_listed,
+        }
     }
 
     /// Passes on the models whenever the roster, the sources or the engines' own lists change, until dropped.
@@ -125,6 +141,9 @@ impl Engines {
                     if has_changed {
                         self.update(&pass_on);
                     }
+                    for endpoint in self.newly_listed.drain(..) {
+                        endpoint.confirm_listing();
+                    }
                     continue;
                 }
             }
@@ -156,8 +175,9 @@ impl Engines {
         for spec in roster.endpoints.values() {
             self.keep(&spec.id, registered(spec), Some(spec.incarnation), &mut old);
         }
+        registrations::check(&roster, &mut self.known, &mut self.faults);
         let mut places = BTreeMap::<String, Vec<EndpointId>>::new();
-        for (id, engine) in &self.known {
+        for (id, engine) in self.known.iter().filter(|(_, engine)| !engine.endpoint.is_replaced()) {
             for place in engine.places() {
                 places.entry(place).or_default().push(id.clone());
             }
@@ -206,6 +226,7 @@ impl Engines {
         for Engine { endpoint, found, .. } in self.known.values() {
             endpoint.key.store(found.key.clone());
         }
+        self.follow_pods();
         self.paused.lock().retain(|id, paused| self.known.contains_key(id) || paused.load(Ordering::Relaxed));
         if let Some(published) = &self.published {
             published.keep(&self.known);
@@ -219,6 +240,18 @@ impl Engines {
         }
         self.models = Arc::new(models);
         Arc::clone(&self.models)
+    }
+
+    /// Tells each engine whether its pod is ready, whichever source knows the engine.
+    fn follow_pods(&self) {
+        let sources = self.sources.borrow();
+        let pods = Pods::new(sources.iter().flatten().flat_map(|found| &found.pods));
+        for (id, engine) in &self.known {
+            let is_unready = engine.found.at.or(engine.looked_up).is_some_and(|at| pods.is_unready(id, at));
+            if engine.endpoint.set_unready(is_unready) {
+                info!(endpoint = %id, ready = !is_unready, "an engine's pod has changed: ready ones are preferred");
+            }
+        }
     }
 
     /// Reports models in `aliases` that no engine serves, once all engines have listed theirs.
@@ -279,7 +312,19 @@ impl Engines {
         let listed = Vec::new();
         let due = Some(since);
         let last_error = None;
-        let engine = Engine { endpoint, found, incarnation, looked_up, since, lists_models, listed, due, last_error };
+        let engine = Engine {
+            endpoint,
+            found,
+            incarnation,
+            host: None,
+            is_orphan: false,
+            looked_up,
+            since,
+            lists_models,
+            listed,
+            due,
+            last_error,
+        };
         self.known.insert(id.clone(), engine);
     }
 
@@ -339,6 +384,7 @@ impl Engines {
                 let is_complete = endpoint.program() != Some(Program::Sglang(None));
                 engine.due = Some(Instant::now() + if is_complete { Self::ASK_EVERY } else { Self::ASK_AGAIN });
                 engine.last_error = None;
+                self.newly_listed.extend(engine.lists_models.then(|| Arc::clone(&endpoint)));
                 if engine.lists_models && engine.listed != listed {
                     let models = listed.iter().map(|model| model.id.as_str()).collect::<Vec<_>>().join(", ");
                     info!(endpoint = %endpoint.id, models, "an engine lists its models");
@@ -371,7 +417,7 @@ fn registered(spec: &EndpointSpec) -> FoundEngine {
 fn named(sources: &Sources, known: &BTreeMap<EndpointId, Engine>) -> Vec<(Option<EndpointId>, FoundEngine)> {
     let names: BTreeMap<_, _> = known.iter().map(|(id, one)| ((&one.found.id, one.found.at), id)).collect();
     let with_name = |one: &FoundEngine| (names.get(&(&one.id, one.at)).copied().cloned(), one.clone());
-    let mut found: Vec<_> = sources.iter().flatten().flatten().map(with_name).collect();
+    let mut found: Vec<_> = sources.iter().flatten().flat_map(|found| &found.engines).map(with_name).collect();
     found.sort_by_key(|(name, _)| name.is_none());
     found
 }
@@ -421,7 +467,7 @@ mod tests {
                 events: None,
                 key: None,
             };
-            self.sources.send_replace(vec![Some(found.iter().map(engine).collect())]);
+            self.sources.send_replace(vec![Some(found.iter().map(engine).collect::<Vec<_>>().into())]);
             self.engines.models()
         }
     }
@@ -544,7 +590,7 @@ mod tests {
         fixture.models(None, &[("a", "10.0.0.1:80")]);
         fixture.sources.send_modify(|sources| {
             let mut again = sources[0].clone();
-            for found in again.iter_mut().flatten() {
+            for found in &mut again.as_mut().unwrap().engines {
                 found.models.clear();
             }
             sources.push(again);
@@ -562,7 +608,7 @@ mod tests {
         let mut fixture = Fixture::new();
         assert_eq!(fixture.models(None, &[("a", "10.0.0.1:80")]).without_tokenizer().count(), 0);
         fixture.sources.send_modify(|sources| {
-            let found = &mut sources[0].as_mut().unwrap()[0];
+            let found = &mut sources[0].as_mut().unwrap().engines[0];
             found.events = Some(toml::from_str("address = 'tcp://10.0.0.1:5557'").unwrap());
         });
         assert!(fixture.engines.models().without_tokenizer().eq(["m"]));

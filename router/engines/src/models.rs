@@ -78,6 +78,8 @@ pub struct Served {
     pub endpoint: Arc<Endpoint>,
     /// The node whose tiers it loads from.
     pub node: Option<NodeId>,
+    /// The node that has registered it, whether that runs or not.
+    pub host: Option<NodeId>,
     /// Tokens that fit into the node's tiers; 0: there is no node.
     pub tier_tokens: u64,
     /// Contract under which its node stores and loads its blocks.
@@ -89,6 +91,13 @@ pub struct Served {
 }
 
 impl Served {
+    /// An engine that loads nothing from a node.
+    fn plain(engine: &Engine) -> Self {
+        let endpoint = Arc::clone(&engine.endpoint);
+        let takes_salt = engine.found.takes_salt;
+        Self { endpoint, node: None, host: engine.host.clone(), tier_tokens: 0, contract: None, key: None, takes_salt }
+    }
+
     /// Whether the node that registered it is gone. The engine may still serve, but nobody reports what it has cached.
     pub fn has_lost_node(&self) -> bool {
         self.contract.is_some() && self.node.is_none()
@@ -152,8 +161,8 @@ impl Models {
             let node = spec.node.as_ref().and_then(|node| roster.nodes.get(node));
             for (contract, key) in spec.attached() {
                 match contract.is_off() {
-                    true => building.without_connector(contract, &engine.endpoint),
-                    false => building.contract(contract, key, &engine.endpoint, node),
+                    true => building.without_connector(contract, engine),
+                    false => building.contract(contract, key, engine, node),
                 }
             }
             building.engine(engine);
@@ -382,7 +391,7 @@ struct Building<'t> {
 
 impl Building<'_> {
     /// Adds the models that an engine serves by a contract. `key`: the model key that its blocks are stored under.
-    fn contract(&mut self, contract: &Contract, key: &ModelKey, endpoint: &Arc<Endpoint>, node: Option<&NodeSpec>) {
+    fn contract(&mut self, contract: &Contract, key: &ModelKey, engine: &Engine, node: Option<&NodeSpec>) {
         let key = key.with_salt("");
         let id = contract.id();
         let tier_tokens = node.map_or(0, |node| tier_tokens(node, contract));
@@ -391,34 +400,27 @@ impl Building<'_> {
             if files.is_some_and(|files| !agree(contract, files)) {
                 self.mismatched.insert(name.clone());
             }
-            let endpoint = Arc::clone(endpoint);
             let node = node.map(|node| node.id.clone());
-            let served = Served { endpoint, node, tier_tokens, contract: Some(id), key: None, takes_salt: true };
+            let served = Served { node, tier_tokens, contract: Some(id), ..Served::plain(engine) };
             self.model(name).serve(served, Some(key.clone()));
         }
     }
 
     /// Adds the models of an engine whose connector is off. Its contract only names them: it loads nothing from its node.
-    fn without_connector(&mut self, contract: &Contract, endpoint: &Arc<Endpoint>) {
+    fn without_connector(&mut self, contract: &Contract, engine: &Engine) {
         for name in names(contract) {
-            let endpoint = Arc::clone(endpoint);
-            let served = Served { endpoint, node: None, tier_tokens: 0, contract: None, key: None, takes_salt: true };
-            self.model(name).serve(served, None);
+            self.model(name).serve(Served::plain(engine), None);
         }
     }
 
     /// Adds the models that an engine serves in addition to its contracts.
     fn engine(&mut self, engine: &Engine) {
-        let endpoint = &engine.endpoint;
-        let takes_salt = engine.found.takes_salt;
         let key = engine.key();
         for card in engine.cards() {
             let model = self.model(&card.id);
             model.card.merge(&card);
-            let endpoint = Arc::clone(endpoint);
-            let served = Served { endpoint, node: None, tier_tokens: 0, contract: None, key: None, takes_salt };
             // An adapter has other blocks than its base model.
-            model.serve(served, key.clone().filter(|_| card.parent.is_none()));
+            model.serve(Served::plain(engine), key.clone().filter(|_| card.parent.is_none()));
         }
     }
 
@@ -501,7 +503,7 @@ mod tests {
             let node = None;
             let contract = None;
             let key = None;
-            let served = vec![Served { endpoint, node, tier_tokens: 0, contract, key, takes_salt: true }];
+            let served = vec![Served { endpoint, node, host: None, tier_tokens: 0, contract, key, takes_salt: true }];
             (name.to_owned(), Arc::new(Model { name: name.to_owned(), served, ..Model::default() }))
         };
         let there = BTreeMap::from(["a", "b", "spare"].map(model));

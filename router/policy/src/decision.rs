@@ -1,6 +1,6 @@
 //! Inputs and result of a routing decision.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde::Serialize;
 use weft_types::{EndpointId, NodeId};
@@ -47,10 +47,8 @@ pub struct Candidate<'a> {
     pub endpoint: EndpointId,
     /// Node whose tiers the endpoint loads from. Without a node it does not fetch from peers either.
     pub node: Option<NodeId>,
-    /// Healthy, and not yet tried for this request.
+    /// Among the most eligible endpoints of those that were not yet tried for this request.
     pub usable: bool,
-    /// Added to the endpoint's cost after it was full or late, so that others are preferred for a while.
-    pub avoided: Duration,
     /// When the last token of any answer came from the endpoint; `None`: none has.
     pub last_token: Option<Instant>,
     /// The endpoint computes prompts for others, and answers requests only if no other endpoint can.
@@ -97,7 +95,7 @@ pub struct Considered {
     pub endpoint: EndpointId,
     /// Requests that the endpoint was answering, including those of other routers.
     pub in_flight: u32,
-    /// Part of the cost that was added so that other endpoints are preferred.
+    /// Always 0. Released JSON has the field.
     pub avoided_seconds: f64,
     /// Tokens of the prompt that the endpoint could get without computing them.
     pub overlap: Overlap,

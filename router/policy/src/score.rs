@@ -149,7 +149,7 @@ pub struct Terms {
     pub decode_seconds: f64,
     /// The weighted terms.
     pub costs: Costs,
-    /// Their sum, with [`Considered::avoided_seconds`](crate::Considered::avoided_seconds).
+    /// Their sum.
     pub cost_seconds: f64,
 }
 

@@ -13,10 +13,11 @@ use bytes::Bytes;
 use prometheus::Registry;
 use serde::Serialize;
 use serde_json::json;
+use smallvec::SmallVec;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tracing::debug;
-use weft_engines::endpoint::{Endpoint, PrefillRole};
+use weft_engines::endpoint::{BestEligibility, Eligibility, Endpoint, PrefillRole};
 use weft_engines::models::{Model, Served};
 use weft_engines::residency::{Holdings, OnNode, Residency};
 use weft_events::SentPrompt;
@@ -228,14 +229,16 @@ impl Prompt {
         held: &[Option<u32>],
     ) -> Vec<Candidate<'a>> {
         let now = Instant::now();
-        let candidate = |(served, held): (&Served, &Option<u32>)| {
-            let avoided = served.endpoint.avoided(now);
+        let class =
+            |one: &Endpoint| (one.prefill_role, if except(one) { Eligibility::Barred } else { one.eligibility(now) });
+        let classes: SmallVec<[_; 8]> = model.served.iter().map(|served| class(&served.endpoint)).collect();
+        let best = BestEligibility::of(classes.iter().copied());
+        let candidate = |((served, held), (role, eligibility)): ((&Served, &Option<u32>), _)| {
             let held = held.unwrap_or(0);
             Candidate {
                 endpoint: served.endpoint.id.clone(),
                 node: served.node.clone(),
-                usable: avoided.is_some() && !except(&served.endpoint),
-                avoided: avoided.unwrap_or_default(),
+                usable: best.admits(role, eligibility),
                 last_token: served.endpoint.last_token(),
                 prefills: served.endpoint.prefill_role.computes_for_others(),
                 device_tokens: self.under(served).map_or(held, |under| under.usable_on_device(held)),
@@ -247,7 +250,7 @@ impl Prompt {
                 nodes: self.holdings(served).map_or(&[], Holdings::nodes),
             }
         };
-        model.served.iter().zip(held).map(candidate).collect()
+        model.served.iter().zip(held).zip(classes).map(candidate).collect()
     }
 }
 

@@ -86,7 +86,7 @@ function rowOf(name) {
   const button = make("button", { type: "button" });
   const show = ({ state, learnt }) => {
     const paused = state === "paused";
-    const texts = [count(learnt?.in_flight ?? 0), count(learnt?.waiting ?? 0), ["paused", "out", "asleep", "unheard"].includes(state) ? `no, ${state}` : "yes"];
+    const texts = [count(learnt?.in_flight ?? 0), count(learnt?.waiting ?? 0), ["paused", "out", "asleep", "unheard", "unready", "replaced"].includes(state) ? `no, ${state}` : "yes"];
     cells.forEach((cell, at) => (cell.textContent = texts[at]));
     button.textContent = paused ? "resume" : "pause";
     button.setAttribute("aria-label", `${button.textContent} ${name}`);

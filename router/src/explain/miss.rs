@@ -188,7 +188,9 @@ impl Why {
 
     fn says(self) -> String {
         match self {
-            Self::HolderGone => "that engine has been out, paused, gone or restarted since".to_owned(),
+            Self::HolderGone => {
+                "that engine was full, late or unready, or has been out, paused, gone or restarted since".to_owned()
+            }
             Self::NodeGone => "that engine's node is gone, so its cached blocks are no longer listed".to_owned(),
             Self::TooFresh => "were not in the index yet when this request was routed".to_owned(),
             Self::IndexOld(age) => {

@@ -22,7 +22,7 @@ use weft_engines::upstream::{Bodies, EngineRequest, EngineResponse, NoAnswer};
 use weft_prompts::caller::Caller;
 use weft_prompts::prompt::{Prompt, Surface};
 use weft_prompts::tag::Tagging;
-use weft_types::EndpointId;
+use weft_types::{EndpointId, NodeId};
 
 use self::decide::Picked;
 pub(crate) use self::hold::Lines;
@@ -112,6 +112,7 @@ impl Gateway {
             is_over: false,
             is_suspect: false,
             erred: None,
+            silent_host: None,
             fallback: None,
         };
         while tries.may_go_on() {
@@ -171,6 +172,8 @@ struct Tries<'r> {
     is_suspect: bool,
     /// The last endpoint that failed the request.
     erred: Option<Arc<Endpoint>>,
+    /// Host of the last endpoint that gave no answer.
+    silent_host: Option<NodeId>,
     /// What the client gets if no other endpoint does better, and the failure that this comes from.
     /// Boxed, since few requests need it.
     fallback: Option<Box<(Failure, Result<Routed, Refusal>)>>,
@@ -200,13 +203,18 @@ impl<'r> Tries<'r> {
     }
 
     /// Picks the best endpoint that was not tried yet. After a failure, endpoints that failed other requests come last:
-    /// if two broken endpoints were tried in a row, the request would be blamed instead of them.
+    /// if two broken endpoints were tried in a row, the request would be blamed instead of them. So do those beside
+    /// an endpoint that gave no answer: their host may be lost.
     fn pick(&mut self) -> Option<Picked<'r>> {
         let was_tried = |one: &Endpoint| self.tried.contains(&one.id);
         if self.fallback.is_some() {
             // Those that compute for decoding SGLangs stay candidates: without one, none that decodes can be picked.
             let answers_last = |one: &Endpoint| one.prefill_role == PrefillRole::ForOthers;
-            let comes_last = |one: &Endpoint| one.was_unable() || answers_last(one) || was_tried(one);
+            let is_beside = |one: &Endpoint| {
+                self.silent_host.is_some()
+                    && self.routing.model.served_by(&one.id).is_some_and(|it| it.host == self.silent_host)
+            };
+            let comes_last = |one: &Endpoint| one.was_unable() || answers_last(one) || was_tried(one) || is_beside(one);
             let picked = self.gateway.decide(self.routing, comes_last, self.exchange);
             if picked.is_some() {
                 return picked;
@@ -304,6 +312,7 @@ impl<'r> Tries<'r> {
     fn unanswered(&mut self, picked: &Picked<'_>, no_answer: &NoAnswer, body: &Bodies) {
         let endpoint = &picked.served.endpoint;
         let reason = no_answer.to_string();
+        self.silent_host.clone_from(&picked.served.host);
         match no_answer {
             NoAnswer::Refused(_) | NoAnswer::Unreached(_) => {
                 self.unreached += usize::from(matches!(no_answer, NoAnswer::Unreached(_)));

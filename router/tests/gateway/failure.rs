@@ -377,8 +377,12 @@ async fn a_request_that_came_after_an_engine_fell_silent_goes_to_another() {
     .await;
     hangs.freeze();
     cluster.metric("weft_router_endpoints{state=\"late\"} 1").await;
+    // Only then does a late engine get a request.
+    well.healthy.store(false, Ordering::SeqCst);
+    cluster.metric("weft_router_endpoints{state=\"out\"} 1").await;
     let answering = cluster.posting(CHAT, &chat("hello", true));
     let waiting = hangs.asked().await;
+    well.healthy.store(true, Ordering::SeqCst);
     well.asked().await.answer_json("{}");
     assert_eq!(endpoint(&answering.await.unwrap()), "e1");
     waiting.gone().await;
@@ -563,8 +567,8 @@ async fn a_503_reaches_the_client_only_if_all_engines_are_busy() {
     assert_eq!(endpoint(&answering.await.unwrap()), "e1");
 
     let answering = cluster.posting(CHAT, &chat("hello", false));
-    busy(first.asked().await);
     busy(second.asked().await);
+    busy(first.asked().await);
     let answer = answering.await.unwrap();
     assert_eq!((answer.status(), text(answer).await.as_str()), (StatusCode::SERVICE_UNAVAILABLE, "busy"));
 }

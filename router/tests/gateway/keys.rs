@@ -465,7 +465,7 @@ async fn an_engine_that_was_out_is_asked_again_which_program_it_is() {
     let mut engine = Engine::start().await;
     let keyed = Keyed::of(&[&engine], |_| {}).await;
     keyed.learns_program(&mut engine, "vllm").await;
-    for (healthy, state) in [(false, "out"), (true, "healthy")] {
+    for (healthy, state) in [(false, "out"), (true, "unheard")] {
         engine.healthy.store(healthy, Ordering::SeqCst);
         keyed.cluster.metric(&format!("weft_router_endpoints{{state=\"{state}\"}} 1")).await;
     }

@@ -14,20 +14,20 @@ const SLICES: &str =
     "/apis/discovery.k8s.io/v1/namespaces/prod/endpointslices?labelSelector=kubernetes%2Eio%2Fservice%2Dname%3Dengines";
 
 /// An API server, with the service account that it accepts.
-struct Api {
+pub(crate) struct Api {
     server: Engine,
     account: Authority,
 }
 
 impl Api {
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let account = Authority::new();
         std::fs::write(account.path("token"), "secret\n").unwrap();
         std::fs::write(account.path("namespace"), "prod").unwrap();
         Self { server: Engine::start_tls(account.server(None)).await, account }
     }
 
-    fn config(&self, more: &str) -> KubernetesConfig {
+    pub(crate) fn config(&self, more: &str) -> KubernetesConfig {
         let selector = "selector = 'kubernetes.io/service-name=engines'";
         let mut config: KubernetesConfig = toml::from_str(&format!("{selector}\n{more}")).unwrap();
         config.server = self.server.url().replace("http://", "https://");
@@ -41,7 +41,7 @@ impl Api {
     }
 
     /// The next request, which must be for a list.
-    async fn listed(&mut self) -> Asked {
+    pub(crate) async fn listed(&mut self) -> Asked {
         let asked = self.server.asked().await;
         assert_eq!(asked.uri, SLICES);
         assert_eq!(asked.headers["authorization"], "Bearer secret");
@@ -49,7 +49,7 @@ impl Api {
     }
 
     /// The next request, which must be for the changes since a version.
-    async fn watched(&mut self, since: &str) -> Streaming {
+    pub(crate) async fn watched(&mut self, since: &str) -> Streaming {
         let asked = self.server.asked().await;
         let query = "&watch=true&allowWatchBookmarks=true&timeoutSeconds=60&resourceVersion=";
         assert_eq!(asked.uri.to_string(), format!("{SLICES}{query}{since}"));
@@ -57,7 +57,7 @@ impl Api {
     }
 }
 
-fn slice(name: &str, version: u32, engine: &Engine, ready: bool) -> Value {
+pub(crate) fn slice(name: &str, version: u32, engine: &Engine, ready: bool) -> Value {
     json!({
         "metadata": {"name": format!("engines-{name}"), "namespace": "prod", "resourceVersion": version.to_string()},
         "addressType": "IPv4",
@@ -70,12 +70,12 @@ fn slice(name: &str, version: u32, engine: &Engine, ready: bool) -> Value {
     })
 }
 
-fn list(version: u32, items: &[Value]) -> String {
+pub(crate) fn list(version: u32, items: &[Value]) -> String {
     json!({"kind": "EndpointSliceList", "metadata": {"resourceVersion": version.to_string()}, "items": items})
         .to_string()
 }
 
-fn event(kind: &str, object: &Value) -> String {
+pub(crate) fn event(kind: &str, object: &Value) -> String {
     format!("{}\n", json!({"type": kind, "object": object}))
 }
 

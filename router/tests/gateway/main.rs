@@ -13,6 +13,7 @@ mod cluster;
 mod connections;
 mod conversations;
 mod discovery;
+mod eligibility;
 mod engine;
 mod explain;
 mod ext_proc;

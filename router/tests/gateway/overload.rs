@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde_json::Value;
 use weft_router::{Config, Policy};
 
-use crate::cluster::{CHAT, Cluster, chat, endpoint, text};
+use crate::cluster::{CHAT, Cluster, chat, endpoint, text, until};
 use crate::engine::{Asked, Engine};
 use crate::prefix::asked;
 
@@ -33,14 +33,15 @@ async fn requests_leave_a_full_engine_which_stays_in_use() {
     let mut full = Engine::start().await;
     let mut free = Engine::start().await;
     let cluster = Cluster::of(&[&full, &free], round_robin).await;
-    for status in [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].repeat(3) {
+    for status in [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE] {
+        until(async || state(&cluster, "e0").await == "healthy").await;
         let answering = cluster.posting(CHAT, &chat("hello", false));
         full.asked().await.answer(status, "text/plain", "full");
         free.asked().await.answer_json("{}");
         assert_eq!(endpoint(&answering.await.unwrap()), "e1");
         assert_eq!(state(&cluster, "e0").await, "full");
     }
-    cluster.metric("weft_router_endpoint_answers_total{endpoint=\"e0\",status=\"full\"} 6").await;
+    cluster.metric("weft_router_endpoint_answers_total{endpoint=\"e0\",status=\"full\"} 2").await;
 }
 
 #[tokio::test]
@@ -112,8 +113,8 @@ async fn a_stream_that_begins_with_an_error_is_retried_elsewhere_or_counts_as_re
     assert_eq!(endpoint(&answering.await.unwrap()), "e1");
 
     let answering = cluster.posting(CHAT, &chat("hello", true));
-    first.asked().await.stream("text/event-stream").send(&full).await;
-    let stream = second.asked().await.stream("text/event-stream");
+    second.asked().await.stream("text/event-stream").send(&full).await;
+    let stream = first.asked().await.stream("text/event-stream");
     stream.send(&full).await;
     let answer = answering.await.unwrap();
     assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);

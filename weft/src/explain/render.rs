@@ -6,7 +6,7 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use self::decision::{is_avoided, may_load_adapter};
+use self::decision::may_load_adapter;
 use crate::table::Table;
 
 /// Formats the explanation as lines and tables. Omits what the router left out.
@@ -51,9 +51,6 @@ pub(super) fn text(explained: &Value) -> String {
             out.push_str(
                 "+: includes the time to load the adapter, multiplied by the probability that it is not loaded yet\n",
             );
-        }
-        if all().any(is_avoided) {
-            out.push_str("!: was full or late recently, so its cost is increased to prefer others\n");
         }
         if let Some(failed) = attempt["failed"].as_str() {
             let _ = writeln!(out, "it failed: {failed}");
@@ -127,7 +124,7 @@ mod tests {
     fn unknown_values_are_dashes_and_the_picked_endpoint_comes_first() {
         let one = |name: &str, cost: f64| {
             json!({
-                "endpoint": name, "in_flight": 2, "avoided_seconds": if name == "e1" { 3.7 } else { 0.0 }, "peer": null,
+                "endpoint": name, "in_flight": 2, "peer": null,
                 "overlap": {"device_tokens": 64, "local_tokens": 128, "peer_tokens": 0},
                 "on_node": {"host_tokens": 96, "disk_tokens": 128},
                 "terms": {"source": "local", "computed_tokens": 172, "wait_seconds": 0.0, "fetch_seconds": 0.002,
@@ -155,12 +152,11 @@ mod tests {
             "        e1           64? ",
             "4.0 ms+",
             "picked  e2        0.250 ",
-            "-0.010   0.012\n",
+            "-0.010  0.012\n",
             "?: estimated from earlier requests",
             "and 3 more",
             "+: includes the time to load the adapter",
-            "0.500!",
-            "!: was full or late",
+            "0.500",
             "it failed: refused",
             "actual                -            -",
             "answered with 400 after 200.0 ms",

@@ -123,7 +123,6 @@ impl Weft {
                 endpoint: endpoint.clone(),
                 node: Some(self.nodes[view.setup.node(replica)].clone()),
                 usable: true,
-                avoided: Duration::ZERO,
                 last_token: engine.last_token_s.map(|seconds| self.at(seconds)),
                 prefills: false,
                 device_tokens: sent.as_ref().map_or_else(|| view.tokens(engine.device_blocks), |sent| sent[replica]),

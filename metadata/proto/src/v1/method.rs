@@ -41,6 +41,8 @@ methods! {
     pub Allowance = 31, "allowance": AllowanceRequest => Reply<super::Allowance>;
     /// Like [`Lookup`], for a node that fetches: also names the nodes that may have more than they list.
     pub Locate = 32, "locate": LocateRequest => LocateResponse;
+    /// Removes an engine replica that a router has found lost. Refused while a node reports for it.
+    pub ForgetEndpoint = 33, "forget_endpoint": RemoveEndpointRequest => Reply<()>;
     /// Adds, removes or replaces a member of the Raft group.
     pub ChangeMembers = 40, "change_members": ChangeMembersRequest => Reply<MembersChange>;
     /// Transfers leadership. Answered with the new leader.

@@ -153,6 +153,7 @@ fn method_numbers() {
     assert_eq!(id::<method::Backup>(), (42, "backup"));
     assert_eq!(id::<method::Allowance>(), (31, "allowance"));
     assert_eq!(id::<method::Locate>(), (32, "locate"));
+    assert_eq!(id::<method::ForgetEndpoint>(), (33, "forget_endpoint"));
     assert_eq!(id::<method::LastCopies>(), (48, "last_copies"));
     assert_eq!(operators, [(40, "change_members"), (41, "transfer_leader")]);
 }

@@ -87,7 +87,9 @@ mod tests {
         let following = tokio::spawn(follow(file.clone(), None, Finds { all, source: 0 }, Arc::clone(&faults)));
         let mut next = async || {
             let changed = timeout(EVERY * 2, sources.changed()).await;
-            changed.ok().map(|changed| changed.map(|()| sources.borrow()[0].as_ref().map_or(0, Vec::len)).unwrap())
+            changed.ok().map(|changed| {
+                changed.map(|()| sources.borrow()[0].as_ref().map_or(0, |found| found.engines.len())).unwrap()
+            })
         };
         assert_eq!(next().await, None, "without a file, it is not known where engines are");
         for (text, expected) in [

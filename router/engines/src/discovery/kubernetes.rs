@@ -62,7 +62,7 @@ pub(super) async fn follow(config: KubernetesConfig, upstream: Upstream, finds: 
         };
         match outcome {
             Ok(now) => {
-                finds.put(now.engines(&config));
+                finds.put(now.found(&config));
                 if failures > 0 {
                     info!(selector = %config.selector, "the API server returns EndpointSlices again");
                 }
@@ -115,7 +115,7 @@ async fn watch(
                 line.extend_from_slice(&rest.split_to(end + 1));
                 match slices.apply(&line.split()).map_err(Failure::Other)? {
                     Effect::None => {}
-                    Effect::Changed => finds.put(slices.engines(config)),
+                    Effect::Changed => finds.put(slices.found(config)),
                     Effect::Expired => return Err(Failure::Expired),
                 }
             }

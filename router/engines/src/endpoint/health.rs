@@ -17,7 +17,10 @@
 //! | **an error**, or the connection broke | as if refused, if several probes in a row fail or a request failed before |
 //! | **passed**, but it sleeps (`sleep.rs`) | gets no requests, and loses those whose answers have not begun |
 //!
-//! `gateway/attempt.rs` has the part about the request.
+//! `gateway/attempt.rs` has the part about the request, and [`Eligibility`] says what it means that others are preferred.
+
+mod eligibility;
+mod state;
 
 use std::mem::{replace, take};
 use std::sync::atomic::Ordering;
@@ -26,29 +29,11 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use tracing::warn;
 
+use self::eligibility::Listing;
+pub use self::eligibility::{BestEligibility, Eligibility};
+pub use self::state::State;
 use super::silence::Silence;
 use super::{Endpoint, Reply, new_number};
-
-/// State of an endpoint, as operators see it, from best to worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum State {
-    /// It gets requests.
-    Healthy,
-    /// It was full seconds ago: others are preferred.
-    Full,
-    /// Requests waited for it and were given up, or it answers a probe later than usual: others are preferred.
-    Late,
-    /// It fails requests, but still gets them, since no other endpoint serves one of its models.
-    Failing,
-    /// It was put to sleep, and gets no requests.
-    Asleep,
-    /// It has not listed its models yet.
-    Unheard,
-    /// It fails probes or requests, and gets no requests.
-    Out,
-    /// An operator has paused it, so it gets no requests.
-    Paused,
-}
 
 /// Whether an engine sleeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -101,6 +86,13 @@ pub enum Change {
 pub(super) struct Health {
     out: bool,
     sleep: Sleep,
+    /// Its pod is terminating, or fails its readiness probe.
+    is_unready: bool,
+    /// Another engine has its address.
+    is_replaced: bool,
+    listing: Listing,
+    /// Time until which it still counts as full or late, unless the request that tries it ends before.
+    trial_until: Option<Instant>,
     /// Whether the endpoint has ever answered a probe with 2xx.
     has_probe_path: bool,
     /// Failed probes in a row.
@@ -139,45 +131,15 @@ impl Health {
         (self.given_up, self.waited) = (None, Duration::ZERO);
     }
 
-    fn serves(&self) -> bool {
-        !self.out && self.sleep != Sleep::Asleep
-    }
-
-    /// Whether requests are likely to wait there for no reason that the policy knows.
-    fn is_held_up(&self, now: Instant) -> bool {
-        self.sleep == Sleep::SchedulerPaused || self.is_overdue(now)
-    }
-
     /// Whether the answer to a probe is overdue, and nothing else has come.
     fn is_overdue(&self, now: Instant) -> bool {
         self.silence.is_overdue(now, self.last_response)
     }
 }
 
-impl State {
-    /// All states, in the order in which they are declared.
-    pub const ALL: [Self; 8] =
-        [Self::Healthy, Self::Full, Self::Late, Self::Failing, Self::Asleep, Self::Unheard, Self::Out, Self::Paused];
-
-    /// Name in metrics and in the router's state.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::Full => "full",
-            Self::Late => "late",
-            Self::Failing => "failing",
-            Self::Asleep => "asleep",
-            Self::Unheard => "unheard",
-            Self::Out => "out",
-            Self::Paused => "paused",
-        }
-    }
-}
-
 impl Endpoint {
-    /// How long others are preferred to a full or late endpoint, and how much is added to its cost meanwhile. It is
-    /// short, since trying the endpoint again costs less than leaving its cache unused. If it stays late, the time
-    /// doubles each time.
+    /// How long others are preferred to a full or late endpoint. It is short, since trying the endpoint again costs less
+    /// than leaving its cache unused. If it stays late, the time doubles each time.
     const AVOIDED_FOR: Duration = Duration::from_secs(5);
     /// An answer that is overdue by this much may never come.
     const LATE: Duration = Duration::from_secs(5);
@@ -188,42 +150,6 @@ impl Endpoint {
     /// Failed requests in a row after which it gets none. An endpoint that fails everything is idle, and would attract
     /// more requests than the others.
     pub const ERRORS_MAX: u32 = 5;
-
-    /// Its state, as operators see it.
-    pub fn state(&self, now: Instant) -> State {
-        let health = self.health.lock();
-        let is_before = |until: Option<Instant>| until.is_some_and(|until| now < until);
-        if self.is_paused() {
-            State::Paused
-        } else if health.out {
-            State::Out
-        } else if health.sleep == Sleep::Asleep {
-            State::Asleep
-        } else if health.errors >= Self::ERRORS_MAX {
-            State::Failing
-        } else if is_before(health.late_until) || health.is_held_up(now) {
-            State::Late
-        } else if is_before(health.full_until) {
-            State::Full
-        } else {
-            State::Healthy
-        }
-    }
-
-    /// Whether the endpoint gets requests.
-    pub fn serves(&self) -> bool {
-        self.health.lock().serves() && !self.is_paused()
-    }
-
-    /// Time that is added to the endpoint's cost, so that others are preferred; `None`: it gets no requests.
-    pub fn avoided(&self, now: Instant) -> Option<Duration> {
-        let health = self.health.lock();
-        let is_unable = health.full_until.max(health.late_until).is_some_and(|until| now < until);
-        let is_avoided = is_unable || health.is_held_up(now);
-        let serves = health.serves() && !self.is_paused();
-        // Not the remaining time: if many are full, the first of them to be full would get all requests.
-        serves.then_some(if is_avoided { Self::AVOIDED_FOR } else { Duration::ZERO })
-    }
 
     /// Whether the endpoint failed, was full or was late, and has answered no request since.
     pub fn was_unable(&self) -> bool {
@@ -283,6 +209,7 @@ impl Endpoint {
         if health.late_until.is_some_and(|until| now < until) {
             return;
         }
+        health.trial_until = None;
         let last = health.given_up.replace(now);
         let was_late = health.late_until.is_some();
         let from = last.into_iter().chain(health.last_response).fold(since, Instant::max);
@@ -432,6 +359,9 @@ impl Endpoint {
         // What was learnt while it was out may concern the process before a restart.
         self.forget();
         health.out = false;
+        if health.listing == Listing::Confirmed {
+            health.listing = Listing::Outdated;
+        }
         if health.sleep == Sleep::Never {
             health.sleep = Sleep::Unknown;
         }
@@ -552,7 +482,7 @@ mod tests {
         };
         endpoint.record_doubtful_error();
         assert_eq!(probe(0), Change::None, "a busy engine answers no probe, whatever it did before");
-        assert_eq!((endpoint.state(at(8)), endpoint.avoided(at(8))), (State::Late, Some(Duration::from_secs(5))));
+        assert_eq!((endpoint.state(at(8)), endpoint.eligibility(at(8))), (State::Late, Eligibility::Late));
         assert_eq!(probe(8), Change::None);
         endpoint.record_response(at(20));
         assert_eq!(endpoint.state(at(20)), State::Healthy);
@@ -572,8 +502,8 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         endpoint.replied(start, Some(StatusCode::TOO_MANY_REQUESTS));
         endpoint.replied(at(1), Some(StatusCode::OK));
-        assert_eq!((endpoint.state(at(2)), endpoint.avoided(at(2))), (State::Full, Some(Duration::from_secs(5))));
-        assert_eq!((endpoint.state(at(5)), endpoint.avoided(at(5))), (State::Healthy, Some(Duration::ZERO)));
+        assert_eq!((endpoint.state(at(2)), endpoint.eligibility(at(2))), (State::Full, Eligibility::Full));
+        assert_eq!((endpoint.state(at(5)), endpoint.eligibility(at(5))), (State::Healthy, Eligibility::Good));
         assert!(endpoint.was_unable(), "a full endpoint still answers the requests that it has");
         endpoint.replied(at(5), Some(StatusCode::OK));
         assert!(!endpoint.was_unable());
@@ -647,6 +577,6 @@ mod tests {
         assert_eq!(endpoint.state(at(8)), State::Late);
         assert_eq!(endpoint.probed(Probe::Refused, at(8), 1), Change::Out);
         assert_eq!(endpoint.probed(Probe::Passed, at(9), 1), Change::Back);
-        assert_eq!((endpoint.state(at(9)), endpoint.avoided(at(9))), (State::Healthy, Some(Duration::ZERO)));
+        assert_eq!((endpoint.state(at(9)), endpoint.eligibility(at(9))), (State::Healthy, Eligibility::Good));
     }
 }

@@ -64,6 +64,10 @@ async fn list(upstream: &Upstream, endpoint: &Arc<Endpoint>) -> ModelList {
     match answer.status() {
         status if status.is_success() => {}
         status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+            // Only clients may have its key. Then there is no list to wait for.
+            if endpoint.is_registered && !endpoint.has_listed() {
+                endpoint.confirm_listing();
+            }
             return Err(format!(
                 "{status}. If it requires an API key, set `engine_key_file`, or the endpoint's `key_file`; or set its \
                  `models`, if callers send the key"

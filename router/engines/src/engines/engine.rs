@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_types::{Incarnation, ModelKey};
+use weft_types::{Incarnation, ModelKey, NodeId};
 
 use crate::discovery::FoundEngine;
 use crate::endpoint::Endpoint;
@@ -20,6 +20,10 @@ pub struct Engine {
     pub found: FoundEngine,
     /// Its incarnation in metadata's roster; `None`: it is not in the roster.
     pub(super) incarnation: Option<Incarnation>,
+    /// The node that has registered it.
+    pub(crate) host: Option<NodeId>,
+    /// That node does not report for it now.
+    pub(super) is_orphan: bool,
     /// Address that the name in its URL resolved to when it was last asked.
     pub(super) looked_up: Option<SocketAddr>,
     /// When it was found.
@@ -51,7 +55,7 @@ impl Engine {
 
     /// The known models that it serves in addition to those of its contracts.
     pub(crate) fn cards(&self) -> Vec<ModelCard> {
-        let listed = self.listed.iter().filter(|_| self.lists_models).cloned();
+        let listed = self.listed.iter().filter(|_| self.lists_models && !self.endpoint.is_replaced()).cloned();
         listed.chain(ModelCard::names(&self.found.models)).collect()
     }
 
@@ -72,9 +76,10 @@ impl Engine {
         self.found.models.extend(other.models);
     }
 
-    /// Whether to ask it now. An engine that was out is asked at once: it may be another program.
+    /// Whether to ask it now. An engine that was out is asked at once: it may be another program. So is one for which no
+    /// node vouches.
     pub(super) fn is_due(&self, now: Instant, asks_all: bool) -> bool {
-        let is_due = self.due.is_some_and(|due| due <= now || self.endpoint.program().is_none());
+        let is_due = self.due.is_some_and(|due| due <= now || self.is_orphan || self.endpoint.program().is_none());
         is_due && (asks_all || self.lists_models)
     }
 }

@@ -66,7 +66,6 @@ impl Fleet {
         for (one, prefix) in considered.iter_mut().zip(&mut prefixes) {
             prefix.evicts &= near != Some(&one.endpoint);
             one.terms = score(&context, &one.estimate, prefix, &self.weights, &self.priors);
-            one.terms.cost_seconds += one.avoided_seconds;
         }
         Scored { candidates, prefixes, considered, context }
     }
@@ -109,7 +108,7 @@ impl Fleet {
             considered.push(Considered {
                 endpoint: candidate.endpoint.clone(),
                 in_flight: estimate.in_flight(),
-                avoided_seconds: candidate.avoided.as_secs_f64(),
+                avoided_seconds: 0.0,
                 overlap,
                 peer,
                 estimate,

@@ -45,8 +45,8 @@ impl Fleet {
         let is_near = scored.candidates[picked].node == answering.candidates[at].node;
         // Blocks are fetched while the prompt is still being computed.
         let fetch_seconds = if is_near { 0.0 } else { f64::from(tokens) / answers.estimate.peer_tokens_per_second };
-        let Considered { terms, avoided_seconds, .. } = &scored.considered[picked];
-        let there = terms.ttft_seconds().max(fetch_seconds) + avoided_seconds + Self::HAND_OVER_SECONDS;
+        let terms = &scored.considered[picked].terms;
+        let there = terms.ttft_seconds().max(fetch_seconds) + Self::HAND_OVER_SECONDS;
         let here = (f64::from(answers.in_flight) + 1.0) * answers.terms.prefill_seconds;
         if there >= here {
             return None;

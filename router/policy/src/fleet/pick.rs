@@ -26,7 +26,7 @@ impl Fleet {
                 all.least(cost, Self::TIE_SECONDS).prefer(near).least(in_flight, 0.0).least(last, 0.0)
             }
             Policy::LeastRequests => all.least(in_flight, 0.0).prefer(near),
-            Policy::LeastTokens => all.least(|one| one.terms.wait_seconds + one.avoided_seconds, 0.0).prefer(near),
+            Policy::LeastTokens => all.least(|one| one.terms.wait_seconds, 0.0).prefer(near),
             Policy::LongestPrefix => {
                 let held = |one: &Considered| f64::from(one.overlap.device_tokens.max(one.overlap.local_tokens));
                 all.least(|one| -held(one), 0.0).prefer(near).least(in_flight, 0.0)

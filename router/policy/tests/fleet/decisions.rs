@@ -276,21 +276,6 @@ fn a_prompt_counts_for_each_request_that_it_delays() {
     assert_eq!(stalls, [1.0, 2.0, 3.0, 4.0]);
 }
 
-#[test]
-fn an_avoided_endpoint_costs_more_but_is_not_predicted_to_be_slower() {
-    let mut world = World::new(Policy::Weft);
-    let mut candidates = cold();
-    candidates.truncate(2);
-    candidates[0].avoided = Duration::from_secs(5);
-    for (device_tokens, picked) in [(500, "e1"), (8_000, "e0")] {
-        candidates[0].device_tokens = device_tokens;
-        let next = world.decide(8_001, &candidates);
-        world.fleet.ended(world.now, next.ticket);
-        assert_eq!(next.endpoint().to_string(), picked, "an avoided endpoint is picked only for a large cached prefix");
-        assert_eq!((next.considered[0].terms.wait_seconds, next.considered[0].avoided_seconds), (0.0, 5.0));
-    }
-}
-
 /// The endpoint gets no requests, and could otherwise never show that it has recovered.
 #[test]
 fn an_endpoint_that_was_slow_once_is_tried_again() {

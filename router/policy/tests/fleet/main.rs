@@ -16,8 +16,6 @@ mod speeds;
 mod two_routers;
 mod unseen;
 
-use std::time::Duration;
-
 use weft_policy::{Ask, Beginning, Candidate, Priors};
 
 /// Prefill at 1,000 tokens per second, in steps that take no further time: a prompt of 1,000 tokens takes one second.
@@ -37,7 +35,6 @@ fn candidate(name: &str) -> Candidate<'static> {
         endpoint: name.parse().unwrap(),
         node: None,
         usable: true,
-        avoided: Duration::ZERO,
         last_token: None,
         prefills: false,
         device_tokens: 0,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 use tracing::debug;
-use weft_engines::endpoint::{Endpoint, Number, PrefillRole};
+use weft_engines::endpoint::{Eligibility, Endpoint, Number, PrefillRole};
 use weft_engines::models::Served;
 use weft_policy::{Ask, Candidate, Decision, Terms};
 use weft_prompts::fingerprints::Fingerprints;
@@ -28,7 +28,7 @@ pub(crate) struct Picked<'r> {
     pub(crate) terms: Terms,
     /// The tag that the request has to get; `None`: the engine would not announce it.
     pub(crate) tagged: Option<Tagged>,
-    /// Whether other endpoints were preferred to it, since it had been full or late.
+    /// Whether it was only picked because no endpoint was in the best class.
     pub(super) was_avoided: bool,
     /// Leading chunks of the prompt that the endpoint was sent before; `None`: the history is not used for it, or has
     /// yet to record this request.
@@ -81,7 +81,7 @@ impl Gateway {
         let number = served.endpoint.number();
         served.endpoint.limits.sent(*streamed, decision.considered[decision.picked].in_flight);
         let terms = *decision.terms();
-        let was_avoided = decision.considered[decision.picked].avoided_seconds > 0.0;
+        let was_avoided = served.endpoint.picked(now) != Eligibility::Good;
         let reasons = Some(Reasons { decision, guessed, at: now });
         Some(Picked { served, number, terms, tagged: routing.tagged(served), was_avoided, sent_before: None, reasons })
     }
@@ -241,7 +241,9 @@ impl Routing {
     /// Creates the record of the request for `weft explain`, with its first attempt.
     fn record(&self, attempt: Attempt, index_age: Option<Duration>) -> Record {
         let mut without_node = Vec::new();
-        let there = self.model.served.iter().filter(|served| !served.endpoint.is_paused()).map(|served| {
+        let now = Instant::now();
+        let was_eligible = |one: &Endpoint| one.number() == attempt.number || one.eligibility(now) == Eligibility::Good;
+        let there = self.model.served.iter().filter(|served| was_eligible(&served.endpoint)).map(|served| {
             let number = served.endpoint.number();
             without_node.extend(served.has_lost_node().then_some(number));
             number

@@ -17,10 +17,6 @@ pub(super) fn tables(attempt: &Value) -> String {
     format!("{}{engines}\n{times}\n{costs}", expected(&attempt["context"]))
 }
 
-pub(super) fn is_avoided(one: &Value) -> bool {
-    one["avoided_seconds"].as_f64().is_some_and(|seconds| seconds > 0.0)
-}
-
 pub(super) fn may_load_adapter(one: &Value) -> bool {
     one["terms"]["adapter_seconds"].as_f64().is_some_and(|seconds| seconds > 0.0)
 }
@@ -90,7 +86,7 @@ fn times(attempt: &Value, one: &Value) -> Vec<String> {
 /// Costs have no unit, so that nobody takes them for predicted times.
 fn costs(one: &Value) -> Vec<String> {
     let terms = &one["terms"];
-    let sum = rounded(&terms["cost_seconds"], 3) + if is_avoided(one) { "!" } else { "" };
+    let sum = rounded(&terms["cost_seconds"], 3);
     COSTS.iter().map(|name| rounded(&terms["costs"][name], 3)).chain([sum]).collect()
 }
 

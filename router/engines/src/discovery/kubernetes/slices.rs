@@ -11,7 +11,7 @@ use serde_json::Value;
 use weft_types::EndpointId;
 
 use self::ports::{Port, of_engines};
-use crate::discovery::{FoundEngine, KubernetesConfig};
+use crate::discovery::{Found, FoundEngine, FoundPod, KubernetesConfig};
 
 /// All slices of a selector, at one resource version.
 #[derive(Debug)]
@@ -84,8 +84,8 @@ struct Pod {
 
 #[derive(Debug, Default, Deserialize)]
 struct Conditions {
-    /// False once a pod is terminating, whatever its probes say. If it is missing, it counts as true, as the API
-    /// defines it.
+    /// False once a pod is terminating, whatever its probes say, unless its Service has `publishNotReadyAddresses`. If it
+    /// is missing, it counts as true, as the API defines it.
     ready: Option<bool>,
     /// What the pod's probes say, also while it terminates. If it is missing, it counts as `ready`.
     serving: Option<bool>,
@@ -95,7 +95,7 @@ struct Conditions {
 
 impl Conditions {
     fn is_ready(&self) -> bool {
-        self.ready != Some(false)
+        self.ready != Some(false) && self.terminating != Some(true)
     }
 
     fn serves_until_it_is_gone(&self) -> bool {
@@ -149,10 +149,23 @@ impl Slices {
         }
     }
 
+    /// The engines, and all pods.
+    pub(super) fn found(&self, config: &KubernetesConfig) -> Found {
+        let mut pods = Vec::new();
+        for slice in self.by_name.values() {
+            let ports = slice.ports(config);
+            for pod in slice.endpoints.iter().flatten() {
+                let is_ready = pod.conditions.is_ready();
+                pods.extend(pod.identity().map(|(name, ip)| FoundPod { name, ip, ports: ports.clone(), is_ready }));
+            }
+        }
+        Found { engines: self.engines(config), pods }
+    }
+
     /// Engines that are ready. Those of one pod have its name, and different ports. A pod may be in several slices: while
     /// one is being rewritten, and if it has an IPv4 and an IPv6 address. If no pod of a Service is ready, those that
     /// terminate and still serve are its engines, as for kube-proxy.
-    pub(super) fn engines(&self, config: &KubernetesConfig) -> Vec<FoundEngine> {
+    fn engines(&self, config: &KubernetesConfig) -> Vec<FoundEngine> {
         let ready: BTreeSet<Option<&String>> =
             self.by_name.values().filter(|slice| slice.has_ready_pod()).map(Slice::service).collect();
         let mut engines: BTreeMap<_, FoundEngine> = BTreeMap::new();
@@ -179,13 +192,17 @@ impl Slice {
         self.metadata.labels.get("kubernetes.io/service-name")
     }
 
+    fn ports(&self, config: &KubernetesConfig) -> Vec<u16> {
+        of_engines(self.ports.as_deref().unwrap_or_default(), config.port.as_deref())
+    }
+
     fn has_ready_pod(&self) -> bool {
         self.endpoints.iter().flatten().any(|pod| pod.conditions.is_ready())
     }
 
     /// Engines of the pods whose conditions `serve`, each with its number in its pod, from 0.
     fn engines(&self, config: &KubernetesConfig, serve: fn(&Conditions) -> bool) -> Vec<(u16, FoundEngine)> {
-        let ports = of_engines(self.ports.as_deref().unwrap_or_default(), config.port.as_deref());
+        let ports = self.ports(config);
         let label = config.model_label.as_ref().and_then(|label| self.metadata.labels.get(label));
         let models = label.map_or_else(|| config.models.clone(), |model| vec![model.clone()]);
         let scheme = if config.tls { "https" } else { "http" };
