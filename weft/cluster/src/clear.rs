@@ -10,6 +10,7 @@
 mod scope;
 mod tenant;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -36,10 +37,12 @@ const ROUNDS_MAX: usize = 4;
 /// acknowledged.
 const REPORTED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Error for a node whose address is unknown.
-const AWAY: &str = "the node has left the cluster or does not answer, but engines are still registered at it. It \
-                    drops the blocks when it is back, unless it is of release 48ee7d3d or earlier. If its host is permanently gone, \
-                    run `weft metadata node remove`";
+/// What is said of a node whose address is unknown.
+const AWAY: &str = "the node is down, or lost with its host. If it comes back, it drops the blocks";
+
+/// The same, while some nodes are of a release that does not remember clears.
+const AWAY_UNTOLD: &str = "the node is down, and nodes before 0.2.0 do not catch up on a clear. If its host is permanently \
+                           gone, run `weft metadata node remove`";
 
 /// Most blocks in one request: 2 MiB, half of the longest message.
 const REQUEST_BLOCKS_MAX: usize = 65_536;
@@ -87,7 +90,7 @@ pub(crate) async fn run(args: &ClearArgs) -> anyhow::Result<()> {
             if roster.nodes.is_empty()
                 && let Some(node) = away.first()
             {
-                bail!("no node can be reached; {node}: {AWAY}");
+                bail!("no node can be reached, such as {node}: run the command again when one is back");
             }
             let only = scope.node.clone();
             let scope = scope.resolve(cluster, &operator.cluster, &roster).await?;
@@ -105,15 +108,24 @@ pub(crate) async fn run(args: &ClearArgs) -> anyhow::Result<()> {
             let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let number = u64::try_from(since.as_micros()).unwrap_or(u64::MAX);
             let parts = in_parts(&ClearForGoodRequest { number, nodes: only, request });
-            let answers = in_rounds(&scope.nodes, |node| clear(cluster, node, &parts)).await;
+            let has_older = Cell::new(false);
+            let answers = in_rounds(&scope.nodes, |node| clear(cluster, node, &parts, &has_older)).await;
+            let is_remembered = !answers.is_empty() && !has_older.get();
             let nodes = scope.nodes.iter().map(|node| node.id.clone());
-            let away = away.into_iter().map(|node| (node, Err(AWAY.to_owned())));
+            let reason = if is_remembered { AWAY } else { AWAY_UNTOLD };
+            let away = away.into_iter().map(|node| (node, Err(reason.to_owned())));
             wait_until_listed(cluster, &roster, nodes.zip(answers).chain(away).collect()).await
         })
         .await?;
     operator.print(&as_json(&cleared), &as_text(&cleared));
-    let failed: Vec<String> =
-        cleared.iter().filter_map(|one| Some(format!("{}: {}", one.node, one.answer.as_ref().err()?))).collect();
+    let mut failed = Vec::new();
+    for Cleared { node, answer, .. } in &cleared {
+        match answer {
+            Err(reason) if reason == AWAY => eprintln!("{node}: {reason}"),
+            Err(reason) => failed.push(format!("{node}: {reason}")),
+            Ok(_) => {}
+        }
+    }
     if !failed.is_empty() {
         bail!("these nodes may still have some of the blocks; run the command again:\n  {}", failed.join("\n  "));
     }
@@ -165,11 +177,18 @@ fn in_parts(whole: &ClearForGoodRequest) -> Vec<ClearForGoodRequest> {
     (whole.number..).zip(blocks.chunks(REQUEST_BLOCKS_MAX)).map(part).collect()
 }
 
-async fn clear(cluster: &Cluster, node: &NodeSpec, parts: &[ClearForGoodRequest]) -> ClearResult {
+/// Sets `has_older` if the node does not remember the clear for others.
+async fn clear(
+    cluster: &Cluster,
+    node: &NodeSpec,
+    parts: &[ClearForGoodRequest],
+    has_older: &Cell<bool>,
+) -> ClearResult {
     let mut sum = ClearResponse::default();
     for part in parts {
         let answer = match cluster.fabric.call::<ClearForGood>(&target(node), part, CLEAR_WITHIN).await {
             Err(CallError::Refused { refusal, .. }) if refusal.code == RefusalCode::UnknownMethod => {
+                has_older.set(true);
                 cluster.fabric.call::<Clear>(&target(node), &part.request, CLEAR_WITHIN).await
             }
             answer => answer,

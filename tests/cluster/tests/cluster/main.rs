@@ -3,6 +3,7 @@
 mod a_bench_leaves_nothing_behind;
 mod a_faulty_engine_is_named;
 mod a_gpu_is_measured;
+mod a_host_is_lost;
 mod a_hot_prefix_is_passed_on;
 mod a_node_is_killed;
 mod a_node_is_told_what_is_needed;

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use weft_metadata_proto::v1::{MemberState, StatusResponse};
 use weft_node::{AskClock, Inventory, InventoryRequest, InventoryResponse};
 use weft_transport::{AskRelease, Target};
-use weft_types::{Contract, EndpointSpec, NodeId, NodeSpec, Roster, Tier};
+use weft_types::{Contract, EndpointId, EndpointSpec, NodeId, NodeSpec, Roster, Tier};
 
 use super::bucket;
 use super::clocks;
@@ -81,12 +81,13 @@ async fn ask_all(cluster: &Cluster, engines: bool) -> Vec<Finding> {
     findings.extend(tiers::check(&cluster.fabric, &nodes).await);
     findings.extend(super::rails::check(&cluster.fabric, &nodes).await);
     findings.extend(bucket::check(&cluster.fabric, &nodes).await);
-    findings.extend(of_missing_nodes(&roster));
+    let (of_engines, serving) = match engines {
+        true => engines::check(&roster).await,
+        false => (vec![Finding::skipped("engines", "not checked: --no-engines")], Vec::new()),
+    };
+    findings.extend(of_missing_nodes(&roster, &serving));
     findings.push(versions::check(&cluster.fabric, &answering(&answers), &roster).await);
-    match engines {
-        true => findings.extend(engines::check(&roster).await),
-        false => findings.push(Finding::skipped("engines", "not checked: --no-engines")),
-    }
+    findings.extend(of_engines);
     let identities = IdentitySummary::ask(cluster, &roster, nodes.into_iter()).await;
     findings.extend(of_contracts(&roster.endpoints.values().collect::<Vec<_>>(), &identities));
     findings.extend(super::sharing::check(&identities));
@@ -282,13 +283,17 @@ async fn of_blocks(cluster: &Cluster, nodes: &[&NodeSpec]) -> Finding {
     }
 }
 
-/// Reports engines whose node is gone. A node that died leaves the roster after a while; its engines stay as long as
-/// they answer.
-fn of_missing_nodes(roster: &Roster) -> Option<Finding> {
+/// Reports engines whose node is gone. That is broken if one of them is `serving`. Otherwise, their host may be gone, as
+/// autoscalers and spot markets have it every day.
+fn of_missing_nodes(roster: &Roster, serving: &[&EndpointId]) -> Option<Finding> {
     let mut missing: BTreeMap<&NodeId, Vec<String>> = BTreeMap::new();
+    let mut state = State::Poor;
     for endpoint in roster.endpoints.values() {
-        if let Some(node) = endpoint.node.as_ref().filter(|node| !roster.nodes.contains_key(*node)) {
+        if let Some(node) = engines::missing_node(roster, endpoint) {
             missing.entry(node).or_default().push(endpoint.id.to_string());
+            if serving.contains(&&endpoint.id) {
+                state = State::Broken;
+            }
         }
     }
     let seen: Vec<_> = missing
@@ -296,9 +301,9 @@ fn of_missing_nodes(roster: &Roster) -> Option<Finding> {
         .map(|(node, engines)| format!("{node} is down; its engines are {}", engines.join(", ")))
         .collect();
     let remedy = "start the daemon, or if it is running, see its log for why it cannot reach metadata. Until then, \
-                  these engines have no cached blocks from the node. If the host is permanently gone, run `weft \
-                  metadata node remove`";
-    (!seen.is_empty()).then(|| Finding::broken("engines' nodes", seen.join("; "), remedy))
+                  these engines have no cached blocks from the node. If the host is gone, they are removed by \
+                  themselves, or at once by `weft metadata node remove`";
+    (!seen.is_empty()).then(|| Finding { state, ..Finding::poor("engines' nodes", seen.join("; "), remedy) })
 }
 
 const REMEDY_OF_APART: &str = "give all engines of a model the same weights and settings, or serve them under \

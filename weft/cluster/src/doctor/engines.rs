@@ -7,7 +7,7 @@
 use futures_util::future::join_all;
 use http::header::DATE;
 use serde_json::Value;
-use weft_types::{EndpointSpec, Roster};
+use weft_types::{EndpointId, EndpointSpec, NodeId, Roster};
 
 use super::clocks;
 use super::cluster::pass_over;
@@ -24,30 +24,44 @@ struct Seen {
     flags: Vec<String>,
 }
 
-pub(super) async fn check(roster: &Roster) -> Vec<Finding> {
+/// Returns the findings, and the engines that respond.
+pub(super) async fn check(roster: &Roster) -> (Vec<Finding>, Vec<&EndpointId>) {
     if roster.endpoints.is_empty() {
-        return vec![Finding::poor("engines", "none", "start one with weft's connector: see docs/engines.md")];
+        return (
+            vec![Finding::poor("engines", "none", "start one with weft's connector: see docs/engines.md")],
+            Vec::new(),
+        );
     }
     let (secured, mut plain): (Vec<&EndpointSpec>, Vec<&EndpointSpec>) =
         roster.endpoints.values().partition(|endpoint| endpoint.url.starts_with("https:"));
     let others = pass_over("engines", &mut plain);
+    let seen = join_all(plain.iter().map(|endpoint| ask_one(endpoint))).await;
+    // Those that are gone with their node have a finding of their own.
+    let is_left =
+        |(endpoint, seen): &(&EndpointSpec, Seen)| seen.unwell.is_none() || missing_node(roster, endpoint).is_none();
+    let (plain, seen): (Vec<_>, Vec<_>) = plain.into_iter().zip(seen).filter(is_left).unzip();
+    let serving = plain.iter().zip(&seen).filter(|(_, seen)| seen.unwell.is_none()).map(|(endpoint, _)| &endpoint.id);
     let mut findings = match plain.is_empty() && !secured.is_empty() {
         true => Vec::new(),
-        false => of_plain(&plain).await,
+        false => of_plain(&plain, &seen),
     };
     findings.extend(others);
     if !secured.is_empty() {
         let why = format!("{} with TLS not checked, since only routers have their CA: see `weft top`", secured.len());
         findings.push(Finding::skipped("engines", why));
     }
-    findings
+    (findings, serving.collect())
+}
+
+/// The node of an engine, if that is not in the roster.
+pub(super) fn missing_node<'e>(roster: &Roster, endpoint: &'e EndpointSpec) -> Option<&'e NodeId> {
+    endpoint.node.as_ref().filter(|node| !roster.nodes.contains_key(*node))
 }
 
 /// Checks the engines that speak plain HTTP.
-async fn of_plain(endpoints: &[&EndpointSpec]) -> Vec<Finding> {
-    let seen = join_all(endpoints.iter().map(|endpoint| ask_one(endpoint))).await;
+fn of_plain(endpoints: &[&EndpointSpec], seen: &[Seen]) -> Vec<Finding> {
     let named = |what: &dyn Fn(&Seen) -> Option<String>| -> Vec<String> {
-        let pairs = endpoints.iter().zip(&seen);
+        let pairs = endpoints.iter().zip(seen);
         pairs.filter_map(|(endpoint, seen)| Some(format!("{}: {}", endpoint.id, what(seen)?))).collect()
     };
     let unwell = named(&|seen| seen.unwell.clone());
@@ -63,7 +77,7 @@ async fn of_plain(endpoints: &[&EndpointSpec]) -> Vec<Finding> {
         true => Finding::ok("engine flags", "no flag is known to lower the hit rate"),
         false => Finding::poor("engine flags", flags.join("; "), "correct the engines' flags: see docs/engines.md"),
     };
-    let ahead = endpoints.iter().zip(&seen).filter_map(|(endpoint, seen)| Some((endpoint.id.to_string(), seen.ahead?)));
+    let ahead = endpoints.iter().zip(seen).filter_map(|(endpoint, seen)| Some((endpoint.id.to_string(), seen.ahead?)));
     vec![engines, flags, clocks::compare("clocks", "engines", &ahead.collect::<Vec<_>>())]
 }
 
@@ -143,6 +157,15 @@ mod tests {
         stub_server(move |path| (200, if path == "/metrics" { said.to_owned() } else { String::new() })).await
     }
 
+    fn with_node() -> Roster {
+        let at = ([127, 0, 0, 1], 1).into();
+        let incarnation = Incarnation::new(1);
+        let (capacity, labels) = Default::default();
+        let node =
+            weft_types::NodeSpec { id: "n1".parse().unwrap(), incarnation, fabric: at, bulk: at, capacity, labels };
+        Roster { nodes: [(node.id.clone(), node)].into(), ..Roster::default() }
+    }
+
     #[tokio::test]
     async fn a_rank_is_checked_at_its_engine_and_an_engine_with_tls_is_skipped() {
         let endpoints = [
@@ -150,7 +173,7 @@ mod tests {
             endpoint("e2", "https://127.0.0.1:1".to_owned()),
         ];
         let endpoints = endpoints.map(|endpoint| (endpoint.id.clone(), endpoint));
-        let findings = check(&Roster { endpoints: endpoints.into(), ..Roster::default() }).await;
+        let findings = check(&Roster { endpoints: endpoints.into(), ..with_node() }).await.0;
         let seen: Vec<_> = findings.iter().map(|finding| (finding.of.as_str(), finding.state)).collect();
         let expected = [
             ("engines", State::Good),
@@ -163,11 +186,11 @@ mod tests {
 
     #[tokio::test]
     async fn without_an_answering_engine_no_check_is_well() {
-        let none = check(&Roster::default()).await;
+        let none = check(&Roster::default()).await.0;
         assert_eq!(none.iter().map(|finding| finding.state).collect::<Vec<_>>(), [State::Poor], "{none:?}");
         let silent = endpoint("e1", "http://127.0.0.1:1".to_owned());
         let endpoints = [(silent.id.clone(), silent)].into();
-        let findings = check(&Roster { endpoints, ..Roster::default() }).await;
+        let findings = check(&Roster { endpoints, ..with_node() }).await.0;
         let states: Vec<_> = findings.iter().map(|finding| finding.state).collect();
         assert_eq!(states, [State::Broken, State::Skipped, State::Skipped], "{findings:?}");
     }
@@ -177,7 +200,7 @@ mod tests {
         let engine = vllm().await;
         let endpoints = (0..70).map(|number| endpoint(&format!("e{number}"), format!("http://{engine}")));
         let endpoints = endpoints.map(|endpoint| (endpoint.id.clone(), endpoint)).collect();
-        let findings = check(&Roster { endpoints, ..Roster::default() }).await;
+        let findings = check(&Roster { endpoints, ..with_node() }).await.0;
         let engines = findings.iter().filter(|finding| finding.of == "engines");
         let seen: Vec<_> = engines.map(|finding| (finding.state, finding.seen.as_str())).collect();
         let others = "6 more not checked: the limit is 64";
