@@ -76,7 +76,10 @@ impl Holder {
             let bytes = if ours.to_ipv4_mapped().is_some() { 15 } else { 8 };
             ours.octets()[..bytes] == gid[..bytes]
         };
-        counterpart(*position as usize, alike.len(), is_on_same_network).map(|far| alike[far])
+        // The reader counts its ports of both kinds.
+        let position = *position as usize;
+        counterpart(alike.binary_search(&position).unwrap_or(position), alike.len(), is_on_same_network)
+            .map(|far| alike[far])
     }
 
     async fn lend(

@@ -108,7 +108,11 @@ impl RailSpec {
 /// several, the one at the same position. `None` if the peer has none.
 pub fn counterpart(position: usize, count: usize, is_on_same_network: impl Fn(usize) -> bool) -> Option<usize> {
     let near: Vec<_> = (0..count).filter(|far| is_on_same_network(*far)).collect();
-    if near.is_empty() { position.checked_rem(count) } else { Some(near[position % near.len()]) }
+    if near.is_empty() || near.contains(&position) {
+        position.checked_rem(count)
+    } else {
+        Some(near[position % near.len()])
+    }
 }
 
 #[cfg(test)]
@@ -135,6 +139,7 @@ mod tests {
         assert_eq!(counterpart(0, 3, |far| far == 2), Some(2));
         assert_eq!([0, 1, 2].map(|position| counterpart(position, 2, |_| true)), [Some(0), Some(1), Some(0)]);
         assert_eq!([0, 1, 2].map(|position| counterpart(position, 3, |_| false)), [Some(0), Some(1), Some(2)]);
+        assert_eq!([0, 1, 3].map(|position| counterpart(position, 4, |far| far != 2)), [Some(0), Some(1), Some(3)]);
         assert_eq!(counterpart(0, 0, |_| true), None);
     }
 }
