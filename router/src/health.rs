@@ -84,6 +84,9 @@ impl Prober {
         }
         match endpoint.probed(found, Instant::now(), config.failures) {
             Change::None => {}
+            Change::Out if endpoint.is_unready() => {
+                info!(endpoint = %endpoint.id, "an endpoint is down while its pod is not ready")
+            }
             Change::Out => {
                 let reason = match found {
                     Probe::Silent => "it does not answer".to_owned(),

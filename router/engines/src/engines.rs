@@ -394,7 +394,7 @@ impl Engines {
             }
             Err(reason) => {
                 engine.due = Some(Instant::now() + Self::ASK_AGAIN);
-                if engine.last_error.as_ref() != Some(&reason) {
+                if engine.last_error.as_ref() != Some(&reason) && !endpoint.is_unready() {
                     let id = &endpoint.id;
                     let url = &endpoint.url;
                     warn!(endpoint = %id, %url, "an engine does not list its models at /v1/models, retrying: {reason}");

@@ -91,6 +91,11 @@ impl Endpoint {
         std::mem::replace(&mut self.health.lock().is_unready, is_unready) != is_unready
     }
 
+    /// Whether its pod starts or terminates, so that failures are no news.
+    pub fn is_unready(&self) -> bool {
+        self.health.lock().is_unready
+    }
+
     /// Records whether another engine has its address.
     pub(crate) fn set_replaced(&self, is_replaced: bool) {
         self.health.lock().is_replaced = is_replaced;
