@@ -65,6 +65,9 @@ pub struct Config {
     /// every user can connect to the socket, and the daemon refuses those who are not listed.
     #[serde(default)]
     pub allow_uids: Vec<u32>,
+    /// Ids of groups whose members' engines may attach, in the same way. Supplementary groups count. Default none.
+    #[serde(default)]
+    pub allow_gids: Vec<u32>,
     /// Size of the shared memory for cached blocks, of all contracts together; or its share of the host's memory, such as
     /// `50%`. Default 1GiB, at least 2MiB. It adds to the KV cache on the host's devices, so give it at least as much as they
     /// have. The memory stays allocated while the daemon runs, and other programs cannot use it.
@@ -146,9 +149,10 @@ pub struct DrainConfig {
     /// not part of the time that `--drain` gives: a supervisor has to wait for both.
     #[serde(default = "default_drain_within", with = "duration")]
     pub within: Duration,
-    /// Most bytes of blocks that are handed over. Default 16GiB.
-    #[serde(default = "default_drain_bytes")]
-    pub bytes: ByteSize,
+    /// Most bytes of blocks that are handed over. Default: 16GiB while engines are attached, since they keep the memory for
+    /// the next daemon. Without engines, as on a host that is being removed, only `within` is the limit.
+    #[serde(default)]
+    pub bytes: Option<ByteSize>,
 }
 
 /// The disk tier: blocks that outlive host memory and the process.
@@ -313,10 +317,6 @@ fn default_drain_within() -> Duration {
     Duration::from_secs(10)
 }
 
-fn default_drain_bytes() -> ByteSize {
-    ByteSize::from_mib(16 << 10)
-}
-
 impl DiskConfig {
     /// A tier in these folders, with every default.
     #[must_use]
@@ -334,7 +334,7 @@ impl DiskConfig {
 
 impl Default for DrainConfig {
     fn default() -> Self {
-        Self { within: default_drain_within(), bytes: default_drain_bytes() }
+        Self { within: default_drain_within(), bytes: None }
     }
 }
 
@@ -355,6 +355,7 @@ impl Config {
             admin: default_admin(),
             socket: default_socket(),
             allow_uids: Vec::new(),
+            allow_gids: Vec::new(),
             host_memory: default_host_memory(),
             contract_memory: None,
             scrub_per_second: default_scrub_per_second(),

@@ -10,6 +10,7 @@
 //! and blocks that were not handed over have to be computed again.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
@@ -29,6 +30,10 @@ use crate::tiers::Tiers;
 
 /// Longest time for handing blocks over: a day. An operator may request more than can be added to the current time.
 const WITHIN_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Default for the bytes that are handed over while engines keep the memory. The daemon may only be restarted, and more would
+/// displace the blocks of other nodes for nothing.
+const BYTES_BESIDE_ENGINES: ByteSize = ByteSize::from_mib(16 << 10);
 
 /// Longest wait until operators who watch were told that the node has left.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -143,7 +148,7 @@ impl Drainer {
         let asked = *self.asked.borrow();
         let DrainRequest { within, bytes } = asked.unwrap_or_default();
         let within = within.unwrap_or(self.config.within);
-        let bytes = bytes.unwrap_or(self.config.bytes);
+        let bytes = bytes.or(self.config.bytes).unwrap_or_else(|| self.usual_bytes());
         let now = Instant::now();
         let mut budget = Budget { until: now + within.min(WITHIN_MAX), bytes: bytes.bytes() };
         let counted = if asked.is_some() { budget.until.max(now + self.patience) } else { budget.until };
@@ -158,6 +163,12 @@ impl Drainer {
         let bytes = ByteSize::from_bytes(bytes.bytes() - budget.bytes);
         tracing::info!(held, last_copies, handed_over, %bytes, "handed over the blocks that only this node had");
         self.enter(DrainPhase::Leaving);
+    }
+
+    fn usual_bytes(&self) -> ByteSize {
+        let ending = self.tiers.arenas.ending();
+        let is_kept = |arena| !ending.iter().any(|other| Arc::ptr_eq(arena, other));
+        if self.tiers.arenas.all().iter().any(is_kept) { BYTES_BESIDE_ENGINES } else { ByteSize::from_bytes(u64::MAX) }
     }
 
     /// Reports that the node has left. Returns when the operators who watch were told.

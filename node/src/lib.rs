@@ -73,6 +73,7 @@ mod serve;
 mod session;
 mod tasks;
 mod tenants;
+mod test_block;
 pub mod testing;
 mod tiers;
 
@@ -106,4 +107,5 @@ pub use owner::{Cluster, OwnerFault};
 pub use recall::{Prepare, PrepareRequest, Prepared};
 pub use resp::{RespConfig, RespFault, RespTls, RespUser};
 pub use tenants::TenantUse;
+pub use test_block::{TestFetch, TestFetchRequest, TestFetchResponse};
 pub use weft_store::disk::AdmissionRule;

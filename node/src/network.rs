@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use prometheus::Registry;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ use weft_types::{NodeId, Role, control_message, methods};
 
 use crate::arenas::Arenas;
 use crate::config::Config;
+use crate::test_block::{self, TestFetch};
 
 /// Interval at which the registered memory follows the arenas.
 const REGISTER_EVERY: Duration = Duration::from_millis(250);
@@ -99,9 +101,13 @@ impl Network {
         }
     }
 
-    /// Adds [`CheckRails`] to some routes.
+    /// Adds [`CheckRails`] and [`TestFetch`] to some routes.
     pub(crate) fn routes(&self, routes: Routes) -> Routes {
         let network = self.clone();
+        let rails = self.rails.clone();
+        let routes = routes.rpc::<TestFetch, _, _>(&[Role::Admin], move |_, request| {
+            test_block::fetch(rails.clone(), request).map(Ok)
+        });
         routes.rpc::<CheckRails, _, _>(&[Role::Admin], move |_, request| network.clone().check(request))
     }
 

@@ -151,7 +151,7 @@ impl Node {
         followed.register(&telemetry.registry);
 
         let fabric = fabrics::bind(&basis, &tiers)?;
-        let policy = SocketPolicy { allow_uids: config.allow_uids.clone() };
+        let policy = SocketPolicy { allow_uids: config.allow_uids.clone(), allow_gids: config.allow_gids.clone() };
         let listener = listen(&config.socket, &policy).await?;
         owner.claim(&socket)?;
         let joining = fabric.as_ref().filter(|_| !config.metadata.is_empty());

@@ -65,6 +65,7 @@ pub(super) fn check(input: (u8, &[u8])) {
         weft_node::AskWriter::ID => both::<weft_node::AskWriter>(bytes),
         weft_node::AskFaults::ID => both::<weft_node::AskFaults>(bytes),
         weft_node::ClearForGood::ID => both::<weft_node::ClearForGood>(bytes),
+        weft_node::TestFetch::ID => both::<weft_node::TestFetch>(bytes),
         AskHeir::ID => both::<AskHeir>(bytes),
         AskIdentities::ID => both::<AskIdentities>(bytes),
         AskRevisions::ID => both::<AskRevisions>(bytes),

@@ -14,6 +14,8 @@ use crate::PeerProcess;
 pub struct SocketPolicy {
     /// IDs of further users. If there are any, the file mode lets every user connect, and this list decides.
     pub allow_uids: Vec<u32>,
+    /// IDs of groups whose members may connect, in the same way.
+    pub allow_gids: Vec<u32>,
 }
 
 /// Why the socket could not be opened.
@@ -56,11 +58,12 @@ impl SocketPolicy {
     #[must_use]
     pub fn admits(&self, peer: &PeerProcess) -> bool {
         let own = rustix::process::geteuid().as_raw();
-        peer.uid == own || peer.uid == 0 || self.allow_uids.contains(&peer.uid)
+        let is_member = peer.gids.iter().any(|gid| self.allow_gids.contains(gid));
+        peer.uid == own || peer.uid == 0 || self.allow_uids.contains(&peer.uid) || is_member
     }
 
     fn modes(&self) -> (u32, u32) {
-        if self.allow_uids.is_empty() { (0o700, 0o600) } else { (0o711, 0o666) }
+        if self.allow_uids.is_empty() && self.allow_gids.is_empty() { (0o700, 0o600) } else { (0o711, 0o666) }
     }
 }
 
@@ -142,6 +145,10 @@ mod tests {
         assert!(SocketPolicy::default().admits(&peer));
         peer.uid = 4_000_000;
         assert!(!SocketPolicy::default().admits(&peer));
-        assert!(SocketPolicy { allow_uids: vec![4_000_000] }.admits(&peer));
+        assert!(SocketPolicy { allow_uids: vec![4_000_000], ..SocketPolicy::default() }.admits(&peer));
+        let by_group = SocketPolicy { allow_gids: vec![4_000_001], ..SocketPolicy::default() };
+        assert!(!by_group.admits(&peer));
+        peer.gids.push(4_000_001);
+        assert!(by_group.admits(&peer));
     }
 }

@@ -14,6 +14,8 @@ use tokio::net::UnixStream;
 pub struct PeerProcess {
     /// ID of the user that it runs as.
     pub uid: u32,
+    /// IDs of its groups: the primary one, and the supplementary ones.
+    pub gids: Vec<u32>,
     /// Its process ID; `None` if it runs in a PID namespace that this process cannot see.
     pub pid: Option<i32>,
     pidfd: Option<OwnedFd>,
@@ -30,7 +32,9 @@ impl PeerProcess {
         // For kernels before 6.5. Opened right away, while the connection and thus almost certainly the process exist:
         // later, the ID may belong to another process.
         let by_number = || pidfd_open(Pid::from_raw(pid?)?, PidfdFlags::NONBLOCK).ok();
-        Ok(Self { uid: credentials.uid(), pid, pidfd: pidfd_of(stream).or_else(by_number) })
+        let mut gids = supplementary_groups(stream);
+        gids.push(credentials.gid());
+        Ok(Self { uid: credentials.uid(), gids, pid, pidfd: pidfd_of(stream).or_else(by_number) })
     }
 
     /// Resolves when the process has exited, with all its threads and so with all its DMA.
@@ -45,6 +49,20 @@ impl PeerProcess {
         pidfd.readable().await?.retain_ready();
         Ok(())
     }
+}
+
+/// The supplementary groups of the process that connected (`SO_PEERGROUPS`, Linux 4.13); none if the kernel does not say.
+fn supplementary_groups(stream: &UnixStream) -> Vec<u32> {
+    /// `NGROUPS_MAX` of Linux.
+    const GROUPS_MAX: usize = 65_536;
+    let mut gids = vec![0_u32; GROUPS_MAX];
+    let mut bytes = size_of_val(gids.as_slice()) as libc::socklen_t;
+    let into = gids.as_mut_ptr().cast();
+    let socket = stream.as_raw_fd();
+    // SAFETY: the kernel writes at most `bytes` bytes, for which there is room, and their number.
+    let status = unsafe { libc::getsockopt(socket, libc::SOL_SOCKET, libc::SO_PEERGROUPS, into, &raw mut bytes) };
+    let count = if status == 0 { bytes as usize / size_of::<u32>() } else { 0 };
+    gids[..count].to_vec()
 }
 
 /// A descriptor of the process that connected, in whichever PID namespace it runs.
@@ -73,6 +91,8 @@ mod tests {
         assert_eq!(peer.uid, rustix::process::getuid().as_raw());
         assert_eq!(peer.pid, i32::try_from(std::process::id()).ok());
         assert!(peer.pidfd.is_some());
+        let groups = rustix::process::getgroups().unwrap().into_iter().chain([rustix::process::getegid()]);
+        assert_eq!(peer.gids, groups.map(|group| group.as_raw()).collect::<Vec<_>>());
     }
 
     #[tokio::test]
@@ -80,7 +100,7 @@ mod tests {
         let mut child = std::process::Command::new("cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
         let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
         let pidfd = pidfd_open(pid, PidfdFlags::NONBLOCK).unwrap();
-        let peer = PeerProcess { uid: 0, pid: Some(pid.as_raw_nonzero().get()), pidfd: Some(pidfd) };
+        let peer = PeerProcess { uid: 0, gids: Vec::new(), pid: Some(pid.as_raw_nonzero().get()), pidfd: Some(pidfd) };
         let exited = tokio::spawn(peer.exited());
         tokio::task::yield_now().await;
         assert!(!exited.is_finished());

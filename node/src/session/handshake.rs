@@ -65,7 +65,8 @@ async fn admit(
 ) -> Result<Attachment, SessionError> {
     if !shared.policy.admits(&peer) {
         let uid = peer.uid;
-        let remedy = "run the engine as the node's user, or list its uid in allow_uids";
+        let remedy =
+            "run the engine as the node's user, or list its uid in allow_uids, or one of its groups in allow_gids";
         return Err(refused(format!("uid {uid} may not attach: {remedy}"), false));
     }
     let (frame, kept) =

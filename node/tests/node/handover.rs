@@ -72,7 +72,7 @@ async fn requested_blocks_are_handed_over_first_and_within_the_budget() {
     let fleet = Fleet::new();
     let telemetry = [Telemetry::for_tests(), Telemetry::for_tests()];
     let mut config = fleet.config(0);
-    config.drain.bytes = ByteSize::from_bytes(50 * BLOCK_BYTES);
+    config.drain.bytes = Some(ByteSize::from_bytes(50 * BLOCK_BYTES));
     let first = Node::bind(config, &telemetry[0]).await.unwrap();
     let mut config = fleet.config(1);
     config.drain.within = Duration::ZERO;
