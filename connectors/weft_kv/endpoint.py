@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from weft_kv import pod
 from weft_kv.settings import Settings
 
 USUAL_PORT: Final = 8000
@@ -33,23 +34,25 @@ class Address:
     @property
     def url(self) -> str:
         """The URL by which routers reach it."""
-        host = socket.gethostname() if self.host in {"", "0.0.0.0", "::"} else self.host  # noqa: S104 - nothing is bound
+        own = pod.address(is_ipv6=self.host == "::") or socket.gethostname()
+        host = own if self.host in {"", "0.0.0.0", "::"} else self.host  # noqa: S104 - nothing is bound
         return f"{'https' if self.has_tls else 'http'}://{f'[{host}]' if ':' in host else host}:{self.port}"
 
 
 def placed(given: Mapping[str, Any], address: Address, data_rank: int | None, *, owner: object) -> dict[str, Any]:
     """Return the user's settings with an ``endpoint`` and a ``url``. An ``owner`` has the name for as long as it lives.
 
-    It is the host's name; with the port if that is not the usual one, so that it does not depend on who starts first; with a
-    number if another engine has that name.
+    It is the pod's or the host's name; with the port if that is not the usual one, so that it does not depend on who starts
+    first; with a number if another engine has that name.
     """
     is_set = {name: name in given or bool(os.environ.get(f"WEFT_{name.upper()}")) for name in ("endpoint", "url")}
     chosen = {} if is_set["url"] else {"url": address.url}
     if not is_set["endpoint"]:
         usual = Settings.read({name: given[name] for name in given.keys() & {"socket"}})
-        stem = usual.endpoint[:NAME_CHARACTERS_MAX]
+        own = pod.name(NAME_CHARACTERS_MAX) or usual.endpoint
+        stem = own[:NAME_CHARACTERS_MAX]
         # An engine with a URL of its user's has the host's name in earlier releases, and configurations may refer to that.
-        names = [usual.endpoint] if is_set["url"] or address.port == USUAL_PORT else []
+        names = [own] if is_set["url"] or address.port == USUAL_PORT else []
         names += [f"{stem}-{address.port}"] if address.port != USUAL_PORT else []
         candidates = itertools.chain(names, (f"{stem}-{number}" for number in itertools.count(2)))
         chosen["endpoint"] = next(

@@ -1,6 +1,6 @@
 """Weft's plugin of vLLM: does what has to happen while a rank builds its model, long before a connector exists.
 
-vLLM loads it in all of its processes. In an engine without weft, it changes nothing.
+vLLM loads it in all of its processes. In an engine without weft, it changes nothing, unless the pod asks for weft.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Any
 import torch
 
 from weft_kv import repacked, staging
+from weft_kv.injected import vllm as injected
 from weft_kv.settings import Settings
 
 logger = logging.getLogger("vllm.weft")
@@ -21,6 +22,7 @@ logger = logging.getLogger("vllm.weft")
 @functools.cache
 def install() -> None:
     """Observe the layers that this process builds from now on, and let vLLM find the connector by its name alone."""
+    injected.install()
     torch.nn.modules.module.register_module_parameter_registration_hook(_on_parameter)
     try:
         from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory  # noqa: PLC0415 - it may have moved

@@ -19,6 +19,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
 )
 
 from weft_kv import endpoint
+from weft_kv.injected.start import unmark
 from weft_kv.settings import Settings
 from weft_kv.vllm import idle, layout, names, start, versions
 from weft_kv.vllm.core import Core, RankError
@@ -137,6 +138,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     @hook()
     def bind_kv_cache_manager(self, kv_cache_manager: KVCacheManager) -> None:
         """The KV cache is allocated, and all ranks have registered it. Weft serves the engine only if each can load and save."""
+        unmark()
         self._core = Core()
         self._given = names.placed(self._given, names.data_rank_of(self._vllm_config), owner=self)
         self._core.before_standstill(self._give_back)
