@@ -13,6 +13,7 @@ mod frame;
 mod kv_events;
 mod layout;
 mod log;
+mod manifests;
 mod prompt;
 mod raft;
 mod record;
@@ -43,6 +44,7 @@ pub fn run(target: &str, input: &[u8]) -> bool {
         "kv_events" => typed(input, kv_events::check),
         "layout" => typed(input, layout::check),
         "log" => typed(input, log::check),
+        "manifests" => typed(input, manifests::check),
         "prompt" => typed(input, prompt::check),
         "raft" => typed(input, raft::check),
         "record" => typed(input, record::check),

@@ -54,4 +54,5 @@ mod volume;
 pub use config::{Config, ConfigError, RaftConfig, SnapshotConfig, WalConfig};
 pub use error::StoreError;
 pub use member::{BindError, Metadata};
-pub use new_group::{RecoveryError, StateSummary, check_backup, recover, restore};
+pub use new_group::staged::stage_restore;
+pub use new_group::{RecoveryError, StateSummary, check_backup, recover, restore, verify_backup};

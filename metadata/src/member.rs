@@ -30,6 +30,7 @@ use crate::machine::Machine;
 use crate::machine::incoming::Incoming;
 use crate::membership_changes::MembershipChanges;
 use crate::metrics::Metrics;
+use crate::new_group::staged;
 use crate::notes;
 use crate::raft::network::Network;
 use crate::raft::{hello, serve, transfer};
@@ -120,6 +121,9 @@ pub enum BindError {
     /// openraft did not start.
     #[error("cannot start Raft: {0}")]
     Raft(String),
+    /// A staged backup could not be restored.
+    #[error("cannot restore the staged backup: {0}")]
+    Restore(String),
 }
 
 impl Fault for BindError {
@@ -145,11 +149,12 @@ impl Metadata {
         let pem = config.identity.read()?;
         let identity = Identity::from_pem(&pem.cert, &pem.key, &pem.ca)?;
         check_identity(&identity, config.member)?;
+        let credentials = Credentials::from(&identity);
+        staged::complete(&config, &credentials).await?;
         let metrics = Metrics::register(&telemetry.registry);
         let store = open_store(&config, &identity, &metrics).await?;
 
         let fabric_metrics = weft_transport::Metrics::register(&telemetry.registry);
-        let credentials = Credentials::from(&identity);
         let fabric = Fabric::bind(config.fabric, Profile::Control, &credentials, fabric_metrics.clone())?;
         let disk = store.binding.disk();
         let running = Running::start(&config, fabric, store, &metrics).await?;

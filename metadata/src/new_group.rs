@@ -14,9 +14,11 @@
 //! While `recovering/` exists, no member starts in this directory. If it has the file `member`, the files beside it
 //! belong to the new group and are removed; otherwise they are still those of the old one.
 
+pub(crate) mod staged;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
-use std::io::BufReader;
+use std::io::{BufReader, Read};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -85,6 +87,9 @@ pub enum RecoveryError {
     /// The data directory has no state to recover.
     #[error("{0} contains no state of a group: restore a backup instead")]
     Nothing(PathBuf),
+    /// The folder is not that of a member.
+    #[error("{0} is not the data directory of a member: pass its setting `data`")]
+    NoMember(PathBuf),
 }
 
 /// Reads a whole backup and checks it.
@@ -93,6 +98,15 @@ pub enum RecoveryError {
 /// The backup cannot be read, or is not complete.
 pub fn check_backup(file: &Path) -> Result<StateSummary, RecoveryError> {
     read(file).map(|state| describe(&state))
+}
+
+/// Checks that a backup with this `name` is whole, with little memory: this may run in the container of a member. Returns its log
+/// index.
+///
+/// # Errors
+/// The backup cannot be read, or is not complete.
+pub fn verify_backup(name: &Path, backup: impl Read) -> Result<u64, RecoveryError> {
+    snapshot::verify(backup).map_err(|reason| RecoveryError::Backup { file: name.to_owned(), reason })
 }
 
 /// Creates the first member of a new group from a backup, in an empty data directory.
@@ -143,11 +157,16 @@ pub fn recover(config: &Config) -> Result<StateSummary, RecoveryError> {
     let mut described = describe(&state);
     move_aside(&*volume, &config.data).map_err(|source| io("move aside in", config, source))?;
     write_first_member(&*volume, &owner, config, state, term).map_err(|source| io("write into", config, source))?;
-    let before = config.data.join(format!("before-{}", binding.disk()));
-    let named = std::fs::rename(config.data.join(ASIDE_NAME), &before).and_then(|()| volume.sync());
-    named.map_err(|source| StoreError::io("name the files from before", before.display().to_string(), source))?;
-    described.before = Some(before);
+    described.before = Some(keep_aside(&*volume, &config.data, binding.disk())?);
     Ok(described)
+}
+
+/// Gives the folder with the old files its final name, which completes a recovery.
+fn keep_aside(volume: &dyn Volume, data: &Path, name: DiskId) -> Result<PathBuf, StoreError> {
+    let before = data.join(format!("before-{name}"));
+    let named = std::fs::rename(data.join(ASIDE_NAME), &before).and_then(|()| volume.sync());
+    named.map_err(|source| StoreError::io("name the files from before", before.display().to_string(), source))?;
+    Ok(before)
 }
 
 fn owner(config: &Config) -> Result<Owner, BindError> {

@@ -41,6 +41,20 @@ cert = "c.pem"
 key = "c.key"
 ca = "ca.pem"
 "#;
+const MANIFESTS: &str = r#"kind: Service
+---
+kind: Deployment
+spec:
+  template:
+    metadata: {labels: {weft/inject: "true"}, annotations: {weft/containers: a, weft/settings: "{}"}}
+    spec:
+      volumes: [{name: b, secret: {defaultMode: 0440}}]
+      containers:
+        - name: a
+          command: [sh, -c, vllm serve m]
+          env: [{name: PYTHONPATH, value: /app}]
+          resources: {limits: {cpu: 1}}
+"#;
 const REDIS: &str = "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\nPING\r\n*3\r\n$5\r\nHELLO\r\n$1\r\n3\r\n$4\r\nAUTH\r\n";
 
 const ANSWER: &str = "data: {\"choices\":[{\"text\":\"hi\"}]}\n\ndata: {\"choices\":[],\"usage\":{\"prompt_tokens\":300,\"prompt_tokens_details\":{\"cached_tokens\":256}}}\n\ndata: [DONE]\n\n";
@@ -69,6 +83,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
         text("config", "node", NODE.trim_start()),
         text("config", "metadata", METADATA.trim_start()),
         text("layout", "tails", "vllm-2:host0of2:tails3x1+10x16:next1"),
+        text("manifests", "deployment", MANIFESTS),
         text("resp", "set-get-ping", REDIS),
         text("answer", "streamed", ANSWER),
         text("answer", "error", ERROR),

@@ -256,6 +256,13 @@ pub(crate) fn read(mut input: impl Read) -> Result<(SnapshotMeta, State), String
     Ok((meta, state))
 }
 
+/// Checks that a snapshot is whole, with little memory. Returns its log index.
+pub(crate) fn verify(mut input: impl Read) -> Result<u64, String> {
+    let meta = read_head(&mut input)?;
+    Directory::verify(input).map_err(|error| error.to_string())?;
+    Ok(meta.last_log_id.map_or(0, |id| id.index))
+}
+
 fn read_head(input: &mut impl Read) -> Result<SnapshotMeta, String> {
     let mut take = |len: usize| {
         let mut bytes = vec![0; len];

@@ -134,11 +134,15 @@ impl Directory {
         }
     }
 
-    /// Reads a snapshot to its end, as a stream.
+    /// Checks the version and the checksum of a snapshot, without the memory for its contents.
     ///
     /// # Errors
-    /// The bytes are not a snapshot, have another format version, are damaged, or cannot be read.
-    pub fn restore(from: impl Read) -> Result<Self, SnapshotError> {
+    /// As [`Directory::restore`].
+    pub fn verify(from: impl Read) -> Result<(), SnapshotError> {
+        Self::open(from)?.drain()
+    }
+
+    fn open<R: Read>(from: R) -> Result<Input<R>, SnapshotError> {
         let mut input = Input::new(from);
         let magic = input.array()?;
         if magic != MAGIC {
@@ -148,6 +152,15 @@ impl Directory {
         if found != VERSION {
             return Err(SnapshotError::Version { found, known: VERSION });
         }
+        Ok(input)
+    }
+
+    /// Reads a snapshot to its end, as a stream.
+    ///
+    /// # Errors
+    /// The bytes are not a snapshot, have another format version, are damaged, or cannot be read.
+    pub fn restore(from: impl Read) -> Result<Self, SnapshotError> {
+        let mut input = Self::open(from)?;
         let read = Self::restore_body(&mut input);
         match read {
             Err(SnapshotError::Read(error)) => Err(SnapshotError::Read(error)),

@@ -9,6 +9,7 @@ mod engines;
 mod finding;
 mod host;
 mod identity;
+mod pods;
 mod rails;
 mod routers;
 mod sampling;
@@ -16,6 +17,7 @@ mod sharing;
 #[cfg(test)]
 mod stub_server;
 mod tiers;
+mod transfers;
 mod versions;
 
 use std::net::SocketAddr;
@@ -40,6 +42,12 @@ pub(crate) struct DoctorArgs {
     /// Do not check the engines, for example because only routers can reach them.
     #[arg(long)]
     no_engines: bool,
+    /// Fail if the cluster has no node.
+    #[arg(long)]
+    require_nodes: bool,
+    /// In a pod: also check that the pods with these labels in its namespace have started.
+    #[arg(long, value_name = "SELECTOR")]
+    pods: Option<String>,
     /// Check only this host and the certificate, without the cluster.
     #[arg(long)]
     offline: bool,
@@ -56,7 +64,11 @@ pub(crate) async fn run(args: &DoctorArgs) -> anyhow::Result<()> {
     if args.offline {
         findings.push(Finding::skipped("cluster", "not checked: --offline"));
     } else {
-        findings.extend(cluster::check(&args.cluster, !args.no_engines).await);
+        if let Some(selector) = &args.pods {
+            findings.extend(pods::check(selector).await);
+        }
+        let scope = cluster::Scope { engines: !args.no_engines, requires_nodes: args.require_nodes };
+        findings.extend(cluster::check(&args.cluster, scope).await);
         let routers = match (args.routers.is_empty(), args.cluster.up_state()) {
             (true, Some(state)) => up::routers(state).unwrap_or_default(),
             _ => args.routers.clone(),

@@ -29,6 +29,9 @@ use std::process::ExitCode;
 use weft_command::run::ended;
 // The commands use these as `crate::table` and so on.
 use weft_command::{client, fault, http, median, table, up};
+use weft_kubernetes::copy_connector::{self, CopyConnectorArgs};
+use weft_kubernetes::inject::{self, InjectArgs};
+use weft_kubernetes::injector::{self, InjectorArgs};
 
 use crate::audit::AuditCommand;
 use crate::certs::CertsCommand;
@@ -89,6 +92,13 @@ pub enum Command {
         #[command(subcommand)]
         command: CertsCommand,
     },
+    /// Add weft to the pods of vLLM and SGLang in Kubernetes manifests, as the chart's webhook does with labelled pods.
+    Inject(InjectArgs),
+    /// Run that webhook.
+    Injector(InjectorArgs),
+    /// Copy the Python package out of weft's image: for an init container in the pod of an engine.
+    #[command(hide = true)]
+    CopyConnector(CopyConnectorArgs),
 }
 
 impl Command {
@@ -112,6 +122,9 @@ impl Command {
             Self::Push(args) => push::run(&args).await,
             Self::Audit { command } => audit::run(&command).await,
             Self::Certs { command } => certs::run(&command).await,
+            Self::Inject(args) => inject::run(&args),
+            Self::Injector(args) => return injector::serve(args).await,
+            Self::CopyConnector(args) => return copy_connector::run(&args),
         };
         ended(outcome, fault::exit_code)
     }

@@ -13,6 +13,8 @@ fn lists(status: &Value, kind: &str, name: &str) -> bool {
 #[test]
 fn routers_remove_the_engines_that_went_with_their_node() {
     let mut cluster = Cluster::start(&[]).unwrap();
+    let findings = cluster.operator(&["doctor", "--require-nodes"]).unwrap().to_string();
+    assert!(findings.contains("2 of 2 nodes have fetched a block"), "{findings}");
     cluster.kill_and_wait("node-1").unwrap();
     cluster.kill_and_wait("engine-1").unwrap();
     cluster.await_status("its lease has ended", |status| (!lists(status, "nodes", "node-1")).then_some(())).unwrap();

@@ -80,9 +80,11 @@ const LADDER: &[(&str, &[&str])] = &[
     ),
     ("weft-trace", &["weft-prompts"]),
     ("weft-command", &["weft-metadata-client", "weft-transport", "weft-service"]),
+    ("weft-kubernetes", &["weft-command", "weft-engines", "weft-service"]),
     (
         "weft-cluster",
         &[
+            "weft-kubernetes",
             "weft-command",
             "weft-metadata",
             "weft-metadata-client",

@@ -40,9 +40,17 @@ pub(super) fn pass_over<T>(of: &str, all: &mut Vec<T>) -> Option<Finding> {
     (others > 0).then(|| Finding::skipped(of, format!("{others} more not checked: the limit is {ASKED_MAX}")))
 }
 
-/// Checks the cluster, with its engines if `engines` is set. An unreachable cluster is broken only if the arguments
-/// name one.
-pub(super) async fn check(args: &ClusterArgs, engines: bool) -> Vec<Finding> {
+/// What is checked.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Scope {
+    /// Engines are asked.
+    pub(super) engines: bool,
+    /// A cluster without nodes is broken.
+    pub(super) requires_nodes: bool,
+}
+
+/// Checks the cluster. An unreachable cluster is broken only if the arguments name one.
+pub(super) async fn check(args: &ClusterArgs, scope: Scope) -> Vec<Finding> {
     let cluster = match args.open() {
         Ok(cluster) => cluster,
         Err(error) => {
@@ -50,12 +58,12 @@ pub(super) async fn check(args: &ClusterArgs, engines: bool) -> Vec<Finding> {
             return vec![Finding { state, ..Finding::skipped("cluster", format!("{error:#}")) }];
         }
     };
-    let findings = ask_all(&cluster, engines).await;
+    let findings = ask_all(&cluster, scope).await;
     cluster.fabric.close().await;
     findings
 }
 
-async fn ask_all(cluster: &Cluster, engines: bool) -> Vec<Finding> {
+async fn ask_all(cluster: &Cluster, scope: Scope) -> Vec<Finding> {
     let answers = match ask(cluster).await {
         Ok(answers) => answers,
         Err(error) => {
@@ -76,12 +84,12 @@ async fn ask_all(cluster: &Cluster, engines: bool) -> Vec<Finding> {
     findings.push(super::sampling::check(&reader(cluster, &answers)).await);
     let mut nodes = roster.nodes.values().collect();
     let others = pass_over("nodes", &mut nodes);
-    findings.extend(of_nodes(cluster, &nodes).await);
+    findings.extend(of_nodes(cluster, &nodes, scope).await);
     findings.extend(others);
     findings.extend(tiers::check(&cluster.fabric, &nodes).await);
     findings.extend(super::rails::check(&cluster.fabric, &nodes).await);
     findings.extend(bucket::check(&cluster.fabric, &nodes).await);
-    let (of_engines, serving) = match engines {
+    let (of_engines, serving) = match scope.engines {
         true => engines::check(&roster).await,
         false => (vec![Finding::skipped("engines", "not checked: --no-engines")], Vec::new()),
     };
@@ -181,10 +189,12 @@ fn add_moved(answers: &StatusResults, addr: SocketAddr) -> Option<String> {
     Some(format!("`weft metadata add {id} {now}`"))
 }
 
-async fn of_nodes(cluster: &Cluster, nodes: &[&NodeSpec]) -> Vec<Finding> {
+async fn of_nodes(cluster: &Cluster, nodes: &[&NodeSpec], scope: Scope) -> Vec<Finding> {
     if nodes.is_empty() {
-        let remedy = "start `weft node` on the engines' hosts: without it, no KV cache is stored";
-        return vec![Finding::poor("nodes", "none", remedy)];
+        let remedy = "start `weft node` on the engines' hosts: without it, no KV cache is stored. With the chart, \
+                      check that `node.nodeSelector` and `node.tolerations` fit these hosts";
+        let state = if scope.requires_nodes { State::Broken } else { State::Poor };
+        return vec![Finding { state, ..Finding::poor("nodes", "none", remedy) }];
     }
     let ask = async |node: &&NodeSpec| {
         let at = target(node);
@@ -216,7 +226,8 @@ async fn of_nodes(cluster: &Cluster, nodes: &[&NodeSpec]) -> Vec<Finding> {
         ),
     };
     let (clocks, blocks) = tokio::join!(of_clocks(cluster, &alive), of_blocks(cluster, &alive));
-    vec![control, of_disks(&alive, &held), of_connectors(&alive, &held), clocks, blocks]
+    let transfers = super::transfers::check(&cluster.fabric, &alive).await;
+    vec![control, of_disks(&alive, &held), of_connectors(&alive, &held), clocks, blocks, transfers]
 }
 
 /// Checks whether nodes use the disk tiers that they are configured with: they continue without one that failed.
@@ -370,7 +381,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_named_cluster_is_broken_if_it_is_unreachable() {
-        let seen = async |line: &str| check(&given(line, &[]), false).await[0].state;
+        let seen = async |line: &str| check(&given(line, &[]), Scope::default()).await[0].state;
         assert_eq!((seen("").await, seen("--state /nowhere").await), (State::Skipped, State::Broken));
     }
 

@@ -1,7 +1,7 @@
 //! `weft metadata backup|restore|recover`: saves the group's state, and creates a new group after the old one is lost.
 
 use std::fs::{File, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,8 +26,8 @@ const PIECE_WITHIN: Duration = Duration::from_secs(30);
 /// Arguments of `weft metadata backup`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BackupArgs {
-    /// File to write. It must not exist yet, and only its owner can read it.
-    #[arg(value_parser = new_file)]
+    /// File to write. It must not exist yet, and only its owner can read it. `-`: standard output, which has a whole
+    /// backup only if the command succeeds.
     file: PathBuf,
     #[command(flatten)]
     operator: OperatorArgs,
@@ -36,8 +36,12 @@ pub(crate) struct BackupArgs {
 /// Arguments of `weft metadata restore`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup file.
+    /// The backup file; with --stage, also `-` for standard input.
     file: PathBuf,
+    /// Only put the backup into this data directory of a running member, for its next start. Do so at every member, and then
+    /// restart all of them.
+    #[arg(long, value_name = "DATA", conflicts_with_all = ["config", "sets"])]
+    stage: Option<PathBuf>,
     #[command(flatten)]
     member: MemberArgs,
 }
@@ -73,18 +77,11 @@ impl MemberArgs {
     }
 }
 
-fn new_file(text: &str) -> Result<PathBuf, String> {
-    match text {
-        "-" => {
-            Err("a backup is verified before it is complete, so it cannot be written to standard output: pass a file"
-                .to_owned())
-        }
-        file => Ok(file.into()),
-    }
-}
-
 /// Writes a backup to a temporary file, checks it, and then renames the file.
 pub(crate) async fn backup(args: &BackupArgs) -> anyhow::Result<()> {
+    if args.file == Path::new("-") {
+        return to_stdout(&args.operator).await;
+    }
     let shown = args.file.display();
     if args.file.exists() {
         return Err(Fault::Usage(format!("{shown} exists already: a backup never overwrites a file")).into());
@@ -96,7 +93,7 @@ pub(crate) async fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     let mut partial = args.file.clone().into_os_string();
     partial.push(".partial");
     let partial = PathBuf::from(partial);
-    let bytes = args.operator.with(async |cluster| fetch(cluster, &partial).await).await?;
+    let bytes = args.operator.with(async |cluster| save(fetch(cluster).await?, &partial).await).await?;
     let checking = partial.clone();
     let held = tokio::task::spawn_blocking(move || weft_metadata::check_backup(&checking)).await?.map_err(fault)?;
     std::fs::rename(&partial, &args.file).with_context(|| format!("cannot rename the backup to {shown}"))?;
@@ -106,13 +103,46 @@ pub(crate) async fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Writes a backup to standard output, and verifies it on the way.
+async fn to_stdout(operator: &OperatorArgs) -> anyhow::Result<()> {
+    if io::stdout().is_terminal() {
+        return Err(Fault::Usage(
+            "a terminal would garble the backup: add `> FILE`, and leave out kubectl's -t".to_owned(),
+        )
+        .into());
+    }
+    let (copy, mut to_verify) = io::pipe()?;
+    let verifying = tokio::task::spawn_blocking(|| weft_metadata::verify_backup(Path::new("the output"), copy));
+    operator
+        .with(async |cluster| {
+            let mut pieces = fetch(cluster).await?;
+            while let Some(piece) = next(&mut pieces).await? {
+                io::stdout().write_all(&piece.0).context("cannot write the backup")?;
+                // The other end has found a fault, which it reports below.
+                if to_verify.write_all(&piece.0).is_err() {
+                    break;
+                }
+            }
+            io::stdout().flush().context("cannot write the backup")
+        })
+        .await?;
+    drop(to_verify);
+    eprintln!("the state as of log index {}", verifying.await??);
+    Ok(())
+}
+
+async fn next(pieces: &mut Subscription<BackupPiece>) -> anyhow::Result<Option<BackupPiece>> {
+    let silent = || format!("the member has sent nothing for {PIECE_WITHIN:?}: run the command again");
+    Ok(tokio::time::timeout(PIECE_WITHIN, pieces.next()).await.with_context(silent)??)
+}
+
 /// Fetches a backup from the member with the newest state that provides one: a member that was removed from the group
 /// and still runs has an old state.
-async fn fetch(cluster: &Cluster, file: &Path) -> anyhow::Result<u64> {
+async fn fetch(cluster: &Cluster) -> anyhow::Result<Subscription<BackupPiece>> {
     let mut errors = Vec::new();
     for member in answering(&ask(cluster).await?) {
         match cluster.client.backup(member, DEADLINE).await {
-            Ok(pieces) => return save(pieces, file).await,
+            Ok(pieces) => return Ok(pieces),
             Err(error) => errors.push(error),
         }
     }
@@ -122,13 +152,12 @@ async fn fetch(cluster: &Cluster, file: &Path) -> anyhow::Result<u64> {
 /// Writes the pieces to a file, and returns the number of bytes.
 async fn save(mut pieces: Subscription<BackupPiece>, file: &Path) -> anyhow::Result<u64> {
     let cannot = || format!("cannot write {}", file.display());
-    let silent = || format!("the member has sent nothing for {PIECE_WITHIN:?}: run the command again");
     // Remove the rest of a failed backup, or a file that another user created and could go on reading.
     let _ = std::fs::remove_file(file);
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
     let mut out = opened.with_context(cannot)?;
     let mut bytes = 0;
-    while let Some(piece) = tokio::time::timeout(PIECE_WITHIN, pieces.next()).await.with_context(silent)?? {
+    while let Some(piece) = next(&mut pieces).await? {
         out.write_all(&piece.0).with_context(cannot)?;
         bytes += piece.0.len() as u64;
     }
@@ -138,9 +167,30 @@ async fn save(mut pieces: Subscription<BackupPiece>, file: &Path) -> anyhow::Res
 
 /// Creates the first member of a new group from a backup.
 pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
+    if let Some(data) = &args.stage {
+        return stage(&args.file, data, args.member.json);
+    }
     let config = args.member.load()?;
     let revived = weft_metadata::restore(&config, &args.file).map_err(fault)?;
     print_result(&config, &revived, args.member.json);
+    Ok(())
+}
+
+fn stage(file: &Path, data: &Path, json: bool) -> anyhow::Result<()> {
+    let staged = if file == Path::new("-") {
+        weft_metadata::stage_restore(data, Path::new("standard input (kubectl exec needs -i)"), io::stdin())
+    } else {
+        let opened =
+            File::open(file).map_err(|error| Fault::Usage(format!("cannot read {}: {error}", file.display())))?;
+        weft_metadata::stage_restore(data, file, opened)
+    };
+    let index = staged.map_err(fault)?;
+    match json {
+        true => println!("{:#}", json!({ "index": index })),
+        false => {
+            println!("staged the state as of log index {index}. Next: do so at every member, and restart all of them.")
+        }
+    }
     Ok(())
 }
 

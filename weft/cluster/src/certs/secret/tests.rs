@@ -1,11 +1,17 @@
 //! Tests against a TLS listener that stands in for the API server.
 
 use std::fs;
+use std::sync::Arc;
 
+use bytes::Bytes;
+use http::{Request, header};
+use http_body_util::{BodyExt, Full};
 use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
-use rustls_pki_types::PrivateKeyDer;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use weft_transport::Identity;
@@ -83,8 +89,7 @@ async fn ask_for(dir: &Path, existing: bool, status: u16, answer: &'static str) 
         existing,
         dir: dir.to_owned(),
         labels: vec!["app.kubernetes.io/part-of=weft".to_owned()],
-        server,
-        account: folder.path().to_owned(),
+        api: ApiServer { server, account: folder.path().to_owned() },
     };
     let outcome = run(&args).await;
     serving.abort();
@@ -196,9 +201,8 @@ async fn outside_a_pod_the_error_names_the_missing_file() {
         cluster: "prod".parse().unwrap(),
         existing: false,
         labels: Vec::new(),
-        server: "localhost:1".to_owned(),
-        account: "/nowhere".into(),
+        api: ApiServer { server: "localhost:1".to_owned(), account: "/nowhere".into() },
     };
     let error = format!("{:#}", run(&args).await.unwrap_err());
-    assert!(error.contains("/nowhere/token") && error.contains("in a pod"), "{error}");
+    assert!(error.contains("/nowhere/namespace") && error.contains("in a pod"), "{error}");
 }
