@@ -51,7 +51,7 @@ profiled)
     exec "$@" -Cprofile-use=${0%/*}/router.profdata -Cllvm-args=-no-pgo-warn-mismatch
     ;;
 weft-cluster | weft-command | clap_builder | ratatui* | crossterm | indicatif | plotters* | toml* | rcgen | x509-parser | \
-    der-parser | asn1-rs | cudarc)
+    weft-kubernetes | serde-saphyr | granit-parser | der-parser | asn1-rs | cudarc)
     # They run when a program starts, or for an operator.
     set -- "$@" -Copt-level=1
     ;;

@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""The container image: the programs, and the few Debian packages that they use. It has no shell, and runs as user 65532."""
+"""The container image: the programs, the Python package for engines' pods, and a few Debian packages.
+
+It has no shell, and runs as user 65532.
+"""
 
 import argparse
 import os
@@ -9,6 +12,7 @@ import tempfile
 from pathlib import Path
 
 import oci
+import python_wheel
 from programs import Programs, architecture, prepare
 from release import ROOT, Release, of_checkout
 
@@ -55,6 +59,9 @@ def write(programs: Programs, packages: list[Path], release: Release, name: str,
     shutil.copytree(programs.folder, work / "programs/usr/bin")
     (work / "programs/usr/share/doc/weft").mkdir(parents=True)
     shutil.copy(programs.licences, work / "programs/usr/share/doc/weft")
+    python = work / "programs/usr/share/weft/python"
+    python_wheel.unpacked(programs.built / python_wheel.EXTENSION, release, python)
+    shutil.copy(python / "weft_kv/injected/sitecustomize.py", python)
     layers = [oci.Layer(work / "base", "Debian packages", {HOME: USER}), oci.Layer(work / "programs", "weft", {})]
     labels = {
         "title": "weft",

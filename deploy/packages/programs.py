@@ -18,6 +18,8 @@ LIBRARIES = {"libc.so.6", "libm.so.6", "libgcc_s.so.1", "ld-linux-x86-64.so.2", 
 class Programs:
     """What all packages contain."""
 
+    built: Path
+    """Where cargo has left them, and the extension module."""
     folder: Path
     licences: Path
     """Licences of the libraries in the programs."""
@@ -25,7 +27,7 @@ class Programs:
 
 def prepare(built: Path, work: Path) -> Programs:
     """Take the programs out of the folder in which cargo built them."""
-    prepared = Programs(work / "programs", work / "LIBRARIES")
+    prepared = Programs(built, work / "programs", work / "LIBRARIES")
     prepared.folder.mkdir(parents=True)
     for name in PROGRAMS:
         strip(built / name, prepared.folder / name)

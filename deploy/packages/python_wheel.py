@@ -29,11 +29,8 @@ def write(programs: Programs, extension: Path, release: Release, out: Path, work
     major, minor = glibc(extension, *sorted(programs.folder.iterdir()))
     tag = f"{TAG}-manylinux_{major}_{minor}_{platform.machine()}"
     distribution = f"weft_kv-{release.python}"
-    package, info = work / "weft_kv", work / f"{distribution}.dist-info"
-    shutil.copytree(SOURCE / "weft_kv", package, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
-    strip(extension, package / "_native.abi3.so")
+    info = unpacked(extension, release, work)
     shutil.copytree(programs.folder, work / f"{distribution}.data/scripts")
-    describe(release, work)
     (info / "licenses").mkdir()
     for licence in (ROOT / "LICENSE", programs.licences):
         shutil.copy(licence, info / "licenses")
@@ -55,6 +52,13 @@ def write(programs: Programs, extension: Path, release: Release, out: Path, work
             add(name, content, 0o755 if file.parent.name == "scripts" else 0o644)
         add(f"{info.name}/RECORD", "".join([*record, f"{info.name}/RECORD,,\n"]).encode(), 0o644)
     return f"{distribution}-{tag}.whl"
+
+
+def unpacked(extension: Path, release: Release, folder: Path) -> Path:
+    """Write the package as pip would install it, without the programs. Returns the folder of its metadata."""
+    shutil.copytree(SOURCE / "weft_kv", folder / "weft_kv", ignore=shutil.ignore_patterns("__pycache__", "*.so"))
+    strip(extension, folder / "weft_kv/_native.abi3.so")
+    return folder / describe(release, folder)
 
 
 def describe(release: Release, work: Path) -> str:
