@@ -16,6 +16,23 @@ image:
 # Secrets with credentials for the registry, such as `[{name: registry}]`.
 imagePullSecrets: []
 
+# Engines whose pods have the label `weft/inject: "true"` get the connector, in their stock image.
+engines:
+  # Namespaces of these pods, such as `[default, chat]`. Whoever may create pods there can attach to the node daemons. Default: none.
+  namespaces: []
+  # Settings of their connectors from docs/vllm.md, such as `{require_salt: true}`.
+  settings: {}
+  # Grace period of those pods that have Kubernetes' default of 30 s. Their engines finish their requests within it.
+  drainSeconds: 120
+
+injector:
+  # Whether to install the admission webhook that changes these pods. Without it, use `weft inject`.
+  enabled: true
+  replicas: 2
+  priorityClassName: ""
+  nodeSelector: {}
+  tolerations: []
+
 serviceAccount:
   # Annotations of the pods' service account, such as `{eks.amazonaws.com/role-arn: "arn:…"}`: with them, cloud providers grant access to the bucket of `node.object`. Azure also needs a label (`node.podLabels`).
   annotations: {}
@@ -127,15 +144,15 @@ node:
   atRestSecret: ""
   # Seconds that a daemon has during its shutdown to transfer blocks that only it has to other daemons. This prolongs a rollout by up to the same time for each daemon, or for each group of `maxUnavailable` daemons.
   drainSeconds: 30
-  # Number of daemons that a rollout restarts at the same time, or a percentage such as `10%`. The blocks of these hosts are not available during the restart.
-  maxUnavailable: 1
+  # Number of daemons that a rollout restarts at the same time, or a percentage, which is rounded up. The blocks of these hosts are not available during the restart.
+  maxUnavailable: 10%
   # CPU request of a daemon.
   cpu: "2"
   # Folder of the host for the daemon's socket. Engines mount this folder.
   socketDir: /run/weft
   # Folder of the host for the daemon's boot counter, which has to survive the pod.
   stateDir: /var/lib/weft
-  # User ids whose engines may connect, besides root and the daemon's own user (65532), such as `[1000]`.
+  # User ids whose engines may connect, besides root, the daemon's own user (65532) and injected pods, such as `[1000]`.
   allowUids: []
   # SELinux label of the containers that write to the host's folders, such as `{type: spc_t}`. Default: that on OpenShift, and none elsewhere.
   seLinuxOptions: {}
@@ -145,10 +162,12 @@ node:
   labels: {}
   # Further settings from docs/config.md, as strings, such as `{"fetch_deadline": 1s}`.
   settings: {}
-  # Labels of the hosts that run a daemon, such as `{feature.node.kubernetes.io/amd-gpu: "true"}`. Default: `nvidia.com/gpu.present: "true"`, which your labels replace; `null` selects all hosts.
+  # Labels of the hosts that run a daemon, such as `{feature.node.kubernetes.io/amd-gpu: "true"}`. Default: those with a GPU by the labels of NVIDIA's GPU operator, GKE, EKS or AKS; `null` selects all hosts.
   nodeSelector: {}
   tolerations:
     - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
+    - {key: sku, value: gpu, effect: NoSchedule}
+    - {key: kubernetes.azure.com/scalesetpriority, value: spot, effect: NoSchedule}
   affinity: {}
   # Priority class of the daemons. On a full host, a class above that of your engines evicts engines to free memory for `hostMemory`; with a class below it, engines can evict the daemon. Default: a daemon stays pending until its host has enough memory.
   priorityClassName: ""
@@ -272,5 +291,5 @@ monitoring:
     annotations: {}
 
 tests:
-  # Whether to create a test pod for `helm test`, which checks members and node daemons with `weft doctor`.
+  # Whether to create a test pod for `helm test`, which checks members and node daemons with `weft doctor`, and moves a block between the daemons.
   enabled: true

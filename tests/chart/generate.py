@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""Generates files from values.yaml: the strict JSON schema, and the table in the chart's README.
+"""Generates files from values.yaml: the strict JSON schema, the table in the chart's README, and the defaults of the values that
+the first release lacks, which `helm upgrade --reuse-values` leaves out.
 
 Every value has a comment above it and a default, which sets its type; OVERRIDES has what a default cannot express. A value that is not
 in values.yaml is refused by the schema at every level, except inside OPEN: objects that Kubernetes or weft itself checks. So is an empty
@@ -17,6 +18,7 @@ import sys
 import yaml
 
 CHART = pathlib.Path(__file__).resolve().parents[2] / "charts/weft"
+FIRST_VALUES = yaml.safe_load((CHART.parents[1] / "tests/upgrade/88fda913/values.yaml").read_text())
 
 SIZE = {"type": "string", "pattern": "^[1-9][0-9]*(Mi|Gi|Ti)B?$"}
 SIZE_OR_NONE = {"type": "string", "pattern": "^([1-9][0-9]*(Mi|Gi|Ti)B?)?$"}
@@ -60,6 +62,10 @@ OVERRIDES = {
     "image.digest": {"type": "string", "pattern": "^(sha256:[0-9a-f]{64})?$"},
     "image.pullPolicy": {"enum": ["Always", "IfNotPresent", "Never"]},
     "imagePullSecrets": OBJECTS,
+    "engines.namespaces": {"type": "array", "items": {"type": "string", "pattern": "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"}, "uniqueItems": True},
+    "engines.settings": OPEN_OBJECT,
+    "engines.drainSeconds": {"type": "integer", "minimum": 1},
+    "injector.replicas": {"type": "integer", "minimum": 1},
     "serviceAccount.annotations": TEXTS,
     "log.level": {"type": "string", "pattern": f"^(([^,=]+=)?{LEVEL}(,([^,=]+=)?{LEVEL})*)?$"},
     "log.format": {"enum": ["json", "text"]},
@@ -160,7 +166,8 @@ def schema(values: dict, notes: dict[str, str], prefix: str = "") -> dict:
         fragment = OVERRIDES.get(path) or OPEN.get(key)
         if fragment is None and isinstance(value, dict):
             fragment = schema(value, notes, path + ".")
-            sections.append(key)
+            if path in paths(FIRST_VALUES):
+                sections.append(key)
         elif fragment is None:
             fragment = {"type": TYPES[type(value)]}
         properties[key] = ({"description": notes[path]} if path in notes else {}) | fragment
@@ -181,6 +188,17 @@ def rows(values: dict, notes: dict[str, str], prefix: str = "") -> list[str]:
     return lines
 
 
+def added(values: dict, first: dict) -> dict:
+    """Returns the values that the first release lacks."""
+    found = {}
+    for key, value in values.items():
+        if key not in first:
+            found[key] = value
+        elif isinstance(value, dict) and key not in OPEN and (below := added(value, first[key])):
+            found[key] = below
+    return found
+
+
 def outputs() -> dict[pathlib.Path, str]:
     text = (CHART / "values.yaml").read_text()
     values, notes = yaml.safe_load(text), comments(text)
@@ -196,6 +214,7 @@ def outputs() -> dict[pathlib.Path, str]:
     head, _, _ = readme.partition("<!-- values -->")
     return {
         CHART / "values.schema.json": json.dumps(document, indent=2, ensure_ascii=False) + "\n",
+        CHART / "files/added-values.json": json.dumps(added(values, FIRST_VALUES), indent=2) + "\n",
         CHART / "README.md": f"{head}<!-- values -->\n\n{table}\n",
     }
 

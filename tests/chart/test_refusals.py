@@ -33,6 +33,7 @@ REFUSED = {
     "a directory above the ceiling": (["metadata.blocksMax=200000000", "metadata.resources.limits.memory=32Gi"], "expected at most 134217600"),
     "a directory that no member has memory for": (["metadata.blocksMax=200000000"], "members would be killed"),
     "a limit in units of weft": (["router.resources.limits.memory=8GiB"], "router.resources.limits.memory is 8GiB"),
+    "engines without daemons": (["engines.namespaces={chat}", "node.enabled=false"], "release with the node daemons"),
     "a tag in the name of the image": (["image.repository=host:5000/weft:0.1.0"], "image.tag"),
     "an engine with TLS whose CA nobody knows": (["router.endpoints[0].id=a", "router.endpoints[0].url=https://a"], "router.engineCaSecret"),
     "found engines with TLS whose CA nobody knows": (["router.kubernetes[0].selector=a=b", "router.kubernetes[0].tls=true"], "router.engineCaSecret"),

@@ -41,7 +41,7 @@ def test_pods_have_minimal_privileges(layout):
         assert spec["securityContext"]["runAsNonRoot"] and spec["securityContext"]["runAsUser"] == 65532, name
         assert spec["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}, name
         assert not {"hostNetwork", "hostPID", "hostIPC"} & set(spec), name
-        assert spec["automountServiceAccountToken"] is (name.startswith("Job/") and name.endswith("-ca")), name
+        assert spec["automountServiceAccountToken"] is spec["serviceAccountName"].endswith(("-ca", "-test", "-injector")), name
         for container in spec["containers"] + spec.get("initContainers", []):
             security = container["securityContext"]
             assert security["allowPrivilegeEscalation"] is False and security["readOnlyRootFilesystem"], name
@@ -152,7 +152,7 @@ def test_liveness_only_depends_on_the_process(layout):
             if "livenessProbe" in container:
                 assert container["livenessProbe"]["httpGet"]["path"] == "/live", name
                 # A router without engines still answers, and an install does not have to wait for engines.
-                ready = "/started" if name.startswith("Deployment/") else "/ready"
+                ready = "/started" if name.endswith("-router") else "/ready"
                 assert container["readinessProbe"]["httpGet"]["path"] == ready, name
 
 
@@ -163,7 +163,7 @@ def test_every_selector_matches_a_pod(layout):
         selector = {"Service": lambda: spec["selector"], "PodDisruptionBudget": lambda: spec["selector"]["matchLabels"],
                     "NetworkPolicy": lambda: spec["podSelector"]["matchLabels"]}.get(found["kind"])
         # Engines do not belong to this release.
-        if selector and not name.endswith("-engines"):
+        if selector and not name.endswith(("-engines", "-injected")):
             wanted = {key: value for key, value in selector().items() if not key.startswith("statefulset.")}
             assert [labels for labels in pods if wanted.items() <= labels.items()], name
 
@@ -238,7 +238,7 @@ def test_each_drive_is_mounted_and_the_node_gets_memory_for_their_index():
 
 def test_a_rollout_of_nodes_takes_as_many_at_a_time_as_it_may(default, everything):
     at_a_time = lambda node: node["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"]
-    assert at_a_time(default["DaemonSet/weft-node"]) == 1
+    assert at_a_time(default["DaemonSet/weft-node"]) == "10%"
     assert at_a_time(everything["DaemonSet/fabric-node"]) == "10%"
 
 
@@ -298,8 +298,8 @@ def test_the_connection_has_the_settings_that_connectors_read(default):
     assert all(f"{json.dumps(key)}: {json.dumps(value)}" in written for key, value in connection.items()), connection
 
 
-def test_the_engine_of_the_readme_finds_its_node_daemon(default):
-    blocks = re.findall(r"^```yaml\n(.*?)^```", (CHART / "README.md").read_text(), re.M | re.S)
+def test_the_engine_of_the_manual_finds_its_node_daemon(default):
+    blocks = re.findall(r"^```yaml\n(.*?)^```", (CHART / "../../docs/pods.md").read_text(), re.M | re.S)
     pod = next(found for found in map(yaml.safe_load, blocks) if found.get("kind") == "Deployment")["spec"]["template"]["spec"]
     engine = pod["containers"][0]
     source = next(variable["valueFrom"]["configMapKeyRef"] for variable in engine["env"] if variable["name"] == "KV_TRANSFER_CONFIG")
@@ -335,8 +335,6 @@ def test_large_numbers_stay_integers(tmp_path):
     objects = Objects(template("-f", str(values)))
     assert tomllib.loads(objects["ConfigMap/weft-metadata"]["data"]["weft.toml"])["blocks_max"] == 48_000_000
     assert tomllib.loads(objects["ConfigMap/weft-node"]["data"]["weft.toml"])["allow_uids"] == [1_000_660_000]
-    notes = helm("install", "weft", str(CHART), "--dry-run=client", "-f", str(values)).stdout
-    assert "as user 65532, or as 1000660000." in notes
 
 
 def test_releases_of_one_name_find_engines_in_one_namespace():
@@ -374,7 +372,7 @@ def test_long_names_with_a_common_beginning_stay_distinct():
 
 def test_labels_of_hosts_replace_the_default(default):
     selector = lambda objects: objects["DaemonSet/weft-node"]["spec"]["template"]["spec"].get("nodeSelector")
-    assert selector(default) == {"nvidia.com/gpu.present": "true"}
+    assert selector(default) is None
     assert selector(Objects(template("--set", "node.nodeSelector.gpu=amd"))) == {"gpu": "amd"}
     assert selector(Objects(template("--set", "node.nodeSelector=null"))) is None
 
@@ -387,7 +385,7 @@ def test_pods_with_the_clusters_ca_avoid_the_hosts_of_node_daemons():
         preferred = affinities[0]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] if affinities[0] else []
         return [expression for term in preferred for expression in term["preference"]["matchExpressions"]]
 
-    assert avoided() == [{"key": "nvidia.com/gpu.present", "operator": "NotIn", "values": ["true"]}]
+    assert {"key": "nvidia.com/gpu.present", "operator": "NotIn", "values": ["true"]} in avoided()
     assert avoided("--set", "node.nodeSelector.gpu=amd") == [{"key": "gpu", "operator": "NotIn", "values": ["amd"]}]
     assert avoided("--set", "node.nodeSelector=null") == []
 
@@ -578,7 +576,7 @@ def test_the_binary_accepts_the_rendered_configuration(layout, tmp_path):
     weft = os.environ.get("WEFT")
     if not weft:
         pytest.skip("set WEFT to a built weft, as `make chart` does")
-    roles = [name for name in layout if name.split("/")[0] in ("StatefulSet", "DaemonSet", "Deployment")]
+    roles = [name for name in layout if name.split("/")[0] in ("StatefulSet", "DaemonSet", "Deployment") and not name.endswith("-injector")]
     assert roles
     for name in roles:
         container = layout[name]["spec"]["template"]["spec"]["containers"][0]

@@ -79,6 +79,8 @@ def main() -> None:
     except (Failed, Ended) as error:
         sys.exit(f"record.py: {error}")
     lines |= commands.of(weft) | surface.of_sources(sources)
+    values = (sources / "charts/weft/values.yaml").read_text().splitlines(keepends=True)
+    (target / "values.yaml").write_text("".join(line for line in values if line.strip() and not line.strip().startswith("#")))
     (target / "surface.txt").write_text("".join(f"{line}\n" for line in sorted(lines)))
     print(f"{len(lines)} lines in {target}/surface.txt; {(target / 'data.tar.xz').stat().st_size >> 10} KiB of data beside it")
 

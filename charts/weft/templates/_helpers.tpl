@@ -79,18 +79,15 @@ app.kubernetes.io/component: {{ .component }}
 {{- define "weft.hostMemory" -}}
 {{- $value := .Values.node.hostMemory -}}
 {{- if hasSuffix "%" $value -}}
-{{- $selector := include "weft.nodeSelector" . | fromJson -}}
+{{- $hosts := include "weft.hosts" . | fromJson -}}
 {{- $least := 0 -}}
 {{- range $host := (lookup "v1" "Node" "" "").items -}}
-{{- $matches := true -}}
-{{- range $label, $wanted := $selector -}}
-{{- $matches = and $matches (eq (dig "metadata" "labels" $label "?" $host) $wanted) -}}
-{{- end -}}
+{{- $matches := include "weft.isHost" (dict "hosts" $hosts "labels" (dig "metadata" "labels" dict $host)) -}}
 {{- $bytes := include "weft.bytes" (dig "status" "capacity" "memory" 0 $host) | int64 -}}
 {{- if and $matches $bytes }}{{ $least = min $bytes ($least | default $bytes) }}{{ end -}}
 {{- end -}}
 {{- if not $least -}}
-{{- fail (printf "node.hostMemory is %s, but Helm sees no host with the labels %s. `helm template` and Argo CD never do. Give a size, such as node.hostMemory=1TiB." $value (toJson $selector)) -}}
+{{- fail (printf "node.hostMemory is %s, but Helm sees no host with the labels %s. `helm template` and Argo CD never do. Give a size, such as node.hostMemory=1TiB." $value (toJson ($hosts.any | default $hosts.all))) -}}
 {{- end -}}
 {{- /* Hosts of one kind differ by some MiB, which should not restart the daemons. */ -}}
 {{- div (mul $least (trimSuffix "%" $value | int64)) 107374182400 | max 1 }}GiB
@@ -131,11 +128,33 @@ Fabric addresses of the metadata group, as the inside of a TOML or JSON array. E
 {{- end -}}
 {{- end -}}
 
-{{/* Services whose pods are engines, with what `router.kubernetes` says of each, as JSON. One is that of the pool's pods. */}}
+{{/* The setting of node daemons and routers. They find members that come later by the last address, and need no restart for them. */}}
+{{- define "weft.metadataSetting" -}}
+metadata = [{{ include "weft.metadataAddresses" . }}{{ if .Values.metadata.enabled }}, {{ include "weft.memberAddress" (dict "root" . "member" "any") | quote }}{{ end }}]
+{{- end -}}
+
+{{/* Changes if the pods of a `component` have to read their configuration again. Takes the root, too. */}}
+{{- define "weft.configChecksum" -}}
+{{- $config := include (printf "%s/%s/config.yaml" .root.Template.BasePath .component) .root -}}
+{{- if .root.Values.metadata.enabled -}}
+{{- $config = replace (include "weft.metadataSetting" .root) "" $config -}}
+{{- end -}}
+{{- sha256sum $config -}}
+{{- end -}}
+
+{{/* Begins the names of objects outside of namespaces. */}}
+{{- define "weft.globalName" -}}
+{{ include "weft.fullname" . }}.{{ .Release.Namespace }}
+{{- end -}}
+
+{{/* Services whose pods are engines, with what `router.kubernetes` says of each, as JSON. One is that of the pool's pods. Those of injected pods have no port, and only tell which are ready. */}}
 {{- define "weft.engineServices" -}}
 {{- $services := .Values.router.kubernetes -}}
 {{- if .Values.router.endpointPicker.engineLabels -}}
 {{- $services = append $services (dict "selector" (printf "kubernetes.io/service-name=%s-engines" (include "weft.fullname" .))) -}}
+{{- end -}}
+{{- range .Values.engines.namespaces -}}
+{{- $services = append $services (dict "namespace" . "selector" (printf "kubernetes.io/service-name=%s-injected" (include "weft.fullname" $))) -}}
 {{- end -}}
 {{- toJson $services -}}
 {{- end -}}
@@ -291,50 +310,4 @@ readinessProbe:
   periodSeconds: 2
   timeoutSeconds: 2
   failureThreshold: 2
-{{- end -}}
-
-{{/* Labels of the hosts that run a node daemon, as JSON. The default is not in values.yaml, where other labels would be added to it. `null` is no selector at all. */}}
-{{- define "weft.nodeSelector" -}}
-{{- $labels := .Values.node.nodeSelector -}}
-{{- eq (toJson $labels) "{}" | ternary (dict "nvidia.com/gpu.present" "true") ($labels | default dict) | toJson -}}
-{{- end -}}
-
-{{/* Affinity of the pods that have the key of the cluster's CA, as JSON: away from the hosts of node daemons, unless the values say where. */}}
-{{- define "weft.memberAffinity" -}}
-{{- $affinity := .Values.metadata.affinity | default dict -}}
-{{- $away := list -}}
-{{- range $label, $value := include "weft.nodeSelector" . | fromJson -}}
-{{- $without := list (dict "key" $label "operator" "NotIn" "values" (list $value)) -}}
-{{- $away = append $away (dict "weight" 100 "preference" (dict "matchExpressions" $without)) -}}
-{{- end -}}
-{{- if and $away (not (hasKey $affinity "nodeAffinity")) -}}
-{{- $affinity = merge (dict "nodeAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" $away)) $affinity -}}
-{{- end -}}
-{{- toJson $affinity -}}
-{{- end -}}
-
-{{/* Where members may run, for pods that run once: not their priority, whose quota may not be there yet, nor away from members. */}}
-{{- define "weft.placementOnce" -}}
-{{- $affinity := pick (include "weft.memberAffinity" . | fromJson) "nodeAffinity" -}}
-{{- with .Values.metadata -}}
-{{- include "weft.placement" (dict "nodeSelector" .nodeSelector "tolerations" .tolerations "affinity" $affinity) -}}
-{{- end -}}
-{{- end -}}
-
-{{- define "weft.placement" -}}
-{{- with .priorityClassName }}
-priorityClassName: {{ . }}
-{{- end }}
-{{- with .nodeSelector }}
-nodeSelector:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .tolerations }}
-tolerations:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .affinity }}
-affinity:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
 {{- end -}}

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 # What engines and clients of this release need to know.
 apiVersion: v1
 kind: ConfigMap

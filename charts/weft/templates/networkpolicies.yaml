@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.networkPolicy.enabled }}
 {{- $name := include "weft.fullname" . }}
 {{- /* Of this release, and of one beside it in another namespace: the fabric itself checks certificates. */ -}}
@@ -54,6 +55,28 @@ spec:
         {{- toYaml $monitoring | nindent 8 }}
       ports:
         - {port: 7411, protocol: TCP}
+---
+{{- end }}
+{{- if and .Values.engines.namespaces .Values.injector.enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}-injector
+  labels:
+    {{- include "weft.labels" (dict "root" . "component" "injector") | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "weft.selector" (dict "root" . "component" "injector") | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    # No selector names the API server.
+    - ports:
+        - {port: 10250, protocol: TCP}
+    - from:
+        {{- toYaml $monitoring | nindent 8 }}
+      ports:
+        - {port: 7431, protocol: TCP}
 ---
 {{- end }}
 {{- if .Values.router.enabled }}

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- $classes := list }}
 {{- range list .Values.metadata .Values.node .Values.router }}
 {{- if and .enabled (.priorityClassName | toString | hasPrefix "system-") }}

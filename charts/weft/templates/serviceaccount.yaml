@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 # No token is mounted, except into routers that look for engines in Kubernetes (`router.kubernetes`).
 apiVersion: v1
 kind: ServiceAccount

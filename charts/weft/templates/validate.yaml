@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- /* What can't work is refused here, with what to do instead. */ -}}
 {{- $fullname := include "weft.fullname" . -}}
 {{- with .Values }}
@@ -23,6 +24,9 @@
 {{- end }}
 {{- if contains ":" (base .image.repository) }}
 {{- fail (printf "image.repository is %s: set only the name here, the tag in image.tag, and a digest in image.digest." .image.repository) }}
+{{- end }}
+{{- if and .engines.namespaces (not .node.enabled) }}
+{{- fail "engines.namespaces is set and node.enabled is false: engines would have no daemon to attach to. Set it in the release with the node daemons, and name the engines' Services in router.kubernetes of this one." }}
 {{- end }}
 {{- if and .node.enabled .node.disk.path (not .node.disk.size) }}
 {{- fail "node.disk.path is set and node.disk.size is empty: set how much of all its drives the tier may use, such as --set node.disk.size=2TiB." }}
@@ -116,6 +120,13 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- if and .Values.engines.namespaces (lookup "v1" "Namespace" "" "kube-system") }}
+{{- range without .Values.engines.namespaces .Release.Namespace }}
+{{- if not (lookup "v1" "Namespace" "" .) }}
+{{- fail (printf "engines.namespaces has %s, which does not exist: `kubectl create namespace %s`, or take it off the list." . .) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- /* Every namespace has this ConfigMap, so without it nothing could be looked up. */ -}}
 {{- if and .Values.metadata.enabled (eq .Values.tls.mode "existingSecret") .Values.tls.delegate (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt") }}
 {{- if not (lookup "v1" "Secret" .Release.Namespace .Values.tls.secretName) }}
@@ -123,7 +134,9 @@
 {{- end }}
 {{- end }}
 {{- if and .Release.IsInstall .Values.node.enabled .Values.node.checkHosts }}
-{{- $selector := include "weft.nodeSelector" . }}
+{{- $selectors := list (include "weft.hosts" . | fromJson).all }}
+{{- $usual := list dict (dict "nvidia.com/gpu.present" "true") }}
+{{- if has (first $selectors) $usual }}{{ $selectors = $usual }}{{ end }}
 {{- $folders := list .Values.node.socketDir .Values.node.stateDir }}
 {{- range include "weft.drives" . | fromJsonArray }}{{ $folders = append $folders .host }}{{ end }}
 {{- $folder := printf "weft-%s" .Release.Namespace }}
@@ -131,7 +144,7 @@
 {{- range (lookup "apps/v1" "DaemonSet" "" "").items }}
 {{- $labels := .metadata.labels | default dict }}
 {{- $its := list .metadata.namespace (get $labels "app.kubernetes.io/instance") }}
-{{- if and (eq (get $labels "app.kubernetes.io/part-of") "weft") (not (deepEqual $its $release)) (eq (toJson (.spec.template.spec.nodeSelector | default dict)) $selector) }}
+{{- if and (eq (get $labels "app.kubernetes.io/part-of") "weft") (not (deepEqual $its $release)) (has (.spec.template.spec.nodeSelector | default dict) $selectors) }}
 {{- range .spec.template.spec.volumes }}
 {{- if and .hostPath (has .hostPath.path $folders) }}
 {{- fail (printf "node daemons of the release %s in namespace %s already use %s on these hosts, and a folder belongs to one cluster. Give this release its own folders, such as --set node.socketDir=/run/%s,node.stateDir=/var/lib/%s, or other hosts with node.nodeSelector." (last $its) (first $its) .hostPath.path $folder $folder) }}

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.metadata.enabled }}
 apiVersion: v1
 kind: ConfigMap

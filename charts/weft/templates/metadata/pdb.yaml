@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if and .Values.metadata.enabled (gt (int .Values.metadata.members) 1) }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.metadata.enabled }}
 {{- $name := printf "%s-metadata" (include "weft.fullname" .) }}
 {{- $running := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | default dict) | int }}

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.metadata.enabled }}
 {{- $component := dict "root" . "component" "metadata" }}
 {{- with .Values.metadata }}

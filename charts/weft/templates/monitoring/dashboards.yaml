@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.monitoring.dashboards.enabled }}
 {{- range $path, $_ := .Files.Glob "files/dashboards/*.json" }}
 {{- $board := base $path | trimSuffix ".json" }}

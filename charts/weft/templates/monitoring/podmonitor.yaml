@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.monitoring.podMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.node.enabled }}
 apiVersion: v1
 kind: ConfigMap
@@ -22,7 +23,7 @@ data:
     state_dir = "/var/lib/weft/node"
     host_memory = {{ include "weft.hostMemory" . | quote }}
     allow_uids = [{{ range $index, $uid := .Values.node.allowUids }}{{ if $index }}, {{ end }}{{ $uid | int64 }}{{ end }}]
-    metadata = [{{ include "weft.metadataAddresses" . }}]
+    {{ include "weft.metadataSetting" . }}
 
     [drain]
     within = "{{ .Values.node.drainSeconds | int64 }}s"

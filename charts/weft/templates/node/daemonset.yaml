@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.node.enabled }}
 {{- $component := dict "root" . "component" "node" }}
 {{- with .Values.node }}
@@ -11,7 +12,8 @@ metadata:
   labels:
     {{- include "weft.labels" $component | nindent 4 }}
 spec:
-  minReadySeconds: 30
+  # Engines attach again within two seconds. From then on, the daemon takes the blocks of the next one that stops.
+  minReadySeconds: 5
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
@@ -29,7 +31,11 @@ spec:
       annotations:
         # For `kubectl exec` and `kubectl logs`, which would say each time which container they chose.
         kubectl.kubernetes.io/default-container: node
-        checksum/config: {{ include (print $.Template.BasePath "/node/config.yaml") $ | sha256sum }}
+        checksum/config: {{ include "weft.configChecksum" $component }}
+        {{- if not (hasKey (.podAnnotations | default dict) "cluster-autoscaler.kubernetes.io/enable-ds-eviction") }}
+        # Cluster Autoscaler would remove a host without engines at once, before its daemon has handed over its blocks.
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "true"
+        {{- end }}
         {{- with .network.secondary }}
         k8s.v1.cni.cncf.io/networks: {{ join "," . | quote }}
         {{- end }}
@@ -53,7 +59,7 @@ spec:
       imagePullSecrets:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- include "weft.placement" (merge (dict "nodeSelector" (include "weft.nodeSelector" $ | fromJson)) .) | nindent 6 }}
+      {{- include "weft.nodePlacement" $ | nindent 6 }}
       {{- $name := list (dict "name" "NODE_NAME" "valueFrom" (dict "fieldRef" (dict "fieldPath" "spec.nodeName"))) }}
       {{- $ip := list (dict "name" "POD_IP" "valueFrom" (dict "fieldRef" (dict "fieldPath" "status.podIP"))) }}
       initContainers:
@@ -93,6 +99,10 @@ spec:
             - --set=identity.cert=/identity/node-$(NODE_NAME).pem
             - --set=identity.key=/identity/node-$(NODE_NAME).key
             - --set=identity.ca=/identity/ca.pem
+            {{- if $.Values.engines.namespaces }}
+            # The group of injected pods. Not in the file, which daemons of an older release read, too, until they are upgraded.
+            - --set=allow_gids=[65532]
+            {{- end }}
             {{- include "weft.settings" .settings | trim | nindent 12 }}
           env:
             {{- toYaml (concat $name $ip) | nindent 12 }}

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.router.enabled }}
 apiVersion: v1
 kind: ConfigMap
@@ -11,8 +12,8 @@ data:
     admin = "{{ include "weft.any" . }}:7421"
     fabric = "{{ include "weft.any" . }}:7420"
     index_bytes = {{ include "weft.size" .Values.router.indexMemory | quote }}
-    {{- with include "weft.metadataAddresses" . }}
-    metadata = [{{ . }}]
+    {{- if include "weft.metadataAddresses" . }}
+    {{ include "weft.metadataSetting" . }}
     state_dir = "/state"
     {{- end }}
     routers = ["{{ include "weft.fullname" . }}-routers.{{ .Release.Namespace }}.svc:{{ if include "weft.metadataAddresses" . }}7420{{ else }}7421{{ end }}"]

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.router.enabled }}
 {{- $component := dict "root" . "component" "router" }}
 {{- $metadata := include "weft.metadataAddresses" . }}
@@ -31,7 +32,7 @@ spec:
       annotations:
         # For `kubectl exec` and `kubectl logs`, which would say each time which container they chose.
         kubectl.kubernetes.io/default-container: router
-        checksum/config: {{ include (print $.Template.BasePath "/router/config.yaml") $ | sha256sum }}
+        checksum/config: {{ include "weft.configChecksum" $component }}
         {{- with .podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

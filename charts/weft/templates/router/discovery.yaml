@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- $services := include "weft.engineServices" . | fromJsonArray }}
 {{- if and .Values.router.enabled $services }}
 {{- $name := printf "%s-router" (include "weft.fullname" .) }}

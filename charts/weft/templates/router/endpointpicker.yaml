@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if and .Values.router.enabled .Values.router.endpointPicker.enabled }}
 {{- $component := dict "root" . "component" "router" }}
 {{- $name := include "weft.fullname" . }}

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if and .Values.router.enabled .Values.router.httpRoute.enabled }}
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute

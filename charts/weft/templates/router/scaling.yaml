@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.router.enabled }}
 {{- $component := dict "root" . "component" "router" }}
 {{- $name := printf "%s-router" (include "weft.fullname" .) }}

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if .Values.router.enabled }}
 apiVersion: v1
 kind: Service

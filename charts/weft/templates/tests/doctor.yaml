@@ -1,21 +1,59 @@
+{{- include "weft.defaults" . -}}
 {{- if and .Values.tests.enabled .Values.metadata.enabled }}
 {{- $component := dict "root" . "component" "test" }}
-# `helm test`: with an operator's certificate, members and nodes are asked how they are. It fails where something is broken, and says what to do.
+{{- $name := printf "%s-test" (include "weft.fullname" .) }}
+{{- /* Only where the chart needs the permission to create Roles anyway. */}}
+{{- $listsPods := and .Values.node.enabled (or .Values.engines.namespaces (and (ne .Values.tls.mode "certManager") .Values.tls.delegate)) }}
+{{- $probes := and .Values.engines.namespaces .Values.injector.enabled }}
+{{- if $listsPods }}
+# No hooks: `helm test --logs` would take them for pods.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "weft.labels" $component | nindent 4 }}
+automountServiceAccountToken: false
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "weft.labels" $component | nindent 4 }}
+rules:
+  - {apiGroups: [""], resources: [pods], verbs: [list]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "weft.labels" $component | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+---
+{{- end }}
+# `helm test`: with an operator's certificate, members and nodes are asked how they are, and a block is moved. It fails where something is broken, and says what to do.
 apiVersion: v1
 kind: Pod
 metadata:
-  name: {{ include "weft.fullname" . }}-test
+  name: {{ $name }}
   labels:
     {{- include "weft.labels" $component | nindent 4 }}
     # Istio's sidecar would not end, nor the test.
     sidecar.istio.io/inject: "false"
+    {{- if $probes }}
+    weft/inject: probe
+    {{- end }}
   annotations:
     helm.sh/hook: test
     # Helm 3 reads the logs only after it has deleted what `hook-succeeded` names.
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
-  serviceAccountName: {{ include "weft.fullname" . }}
-  automountServiceAccountToken: false
+  serviceAccountName: {{ if $listsPods }}{{ $name }}{{ else }}{{ include "weft.fullname" . }}{{ end }}
+  automountServiceAccountToken: {{ not (not $listsPods) }}
   enableServiceLinks: false
   restartPolicy: Never
   securityContext:
@@ -35,6 +73,12 @@ spec:
         - doctor
         # Their network may let routers in alone.
         - --no-engines
+        {{- if .Values.node.enabled }}
+        - --require-nodes
+        {{- end }}
+        {{- if $listsPods }}
+        - --pods=app.kubernetes.io/instance={{ .Release.Name }},app.kubernetes.io/name={{ .Chart.Name }},app.kubernetes.io/component in (node,injector{{ if $probes }},test{{ end }})
+        {{- end }}
         - --metadata={{ include "weft.metadataAddresses" . | replace "\"" "" | replace ", " "," }}
         - --cert=/identity/admin-helm-test.pem
         - --key=/identity/admin-helm-test.key

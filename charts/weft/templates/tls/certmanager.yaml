@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- if and (eq .Values.tls.mode "certManager") .Values.metadata.enabled }}
 {{- $labels := include "weft.labels" (dict "root" . "component" "ca") }}
 {{- $name := include "weft.fullname" . }}

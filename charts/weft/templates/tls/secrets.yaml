@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . -}}
 {{- $byJob := or (eq .Values.tls.mode "selfSigned") (and (eq .Values.tls.mode "existingSecret") .Values.tls.delegate) }}
 {{- if and $byJob .Values.metadata.enabled }}
 {{- $component := dict "root" . "component" "ca" }}
