@@ -73,7 +73,10 @@ RELEASED = target/release-build/release/weft
 # Folder in which `make gateway` installs Envoy.
 ENVOY ?= target/envoy
 
-# Folder with the binaries of etcd, coredns and Kubernetes, for `make kubernetes`, or of SeaweedFS, for `make objects`. Default: PATH.
+# Folder in which `make kubernetes` installs Kubernetes, unless PROGRAMS has it.
+KUBERNETES ?= target/k8s
+
+# Folder with the binaries of etcd, coredns and Kubernetes, for `make kubernetes`, or of SeaweedFS, for `make objects` (default: PATH).
 # For `make gpu` and `make rivals`, folder with weft, weft-lab and libweft_kv_native.so. Default: they are built.
 PROGRAMS ?=
 
@@ -250,19 +253,21 @@ chart: setup chart-tools ## test the Helm chart: rendering, Kubernetes schemas, 
 	$(WEFT_FOR_TESTS)
 	WEFT=$(BUILT)/debug/weft target/chart/venv/bin/pytest -q -p no:cacheprovider tests/chart
 
-kubernetes: setup chart-tools ## install the chart on a real Kubernetes of three hosts on this machine, and restart, upgrade, roll back and drain it under load (needs root, docker and the Kubernetes binaries; PROGRAMS=folder)
-	@docker info >/dev/null 2>&1 || { echo "needs a docker that answers: apt-get install docker.io iptables, then run dockerd"; exit 1; }
-	@[ -e /usr/lib/cni/bridge ] || [ -e /opt/cni/bin/bridge ] || $(call install,containernetworking-plugins)
-	$(WEFT_FOR_TESTS)
-	$(IMAGE_FOR_TESTS)
-	printf 'FROM weft:dev\nENV PROTOCOL_OF_WEFT=3\n' | DOCKER_BUILDKIT=0 docker build -q -t weft:next -
-	tests/kubernetes/up.py $(if $(PROGRAMS),--programs $(PROGRAMS)) --image weft:dev --image weft:next \
-		sh -c 'for test in alone rolling rollback drain; do tests/kubernetes/$$test.py || exit 1; done'
+kubernetes: build chart-tools versions-tools fault-tools $(if $(PROGRAMS),,$(KUBERNETES)/bin/kubelet) ## follow the chart's README with real engines on a real Kubernetes of three hosts, and roll out, upgrade and lose hosts under load (needs root; ARGS=readme; RELEASED=binary of the last release)
+	@[ "$$(id -u)" = 0 ] || { echo "This needs root, for the namespaces and cgroups of its hosts."; exit 1; }
+	@missing=$$(for tool in containerd runc iptables debootstrap openssl; do command -v $$tool >/dev/null || echo $$tool; done; \
+		command -v sysctl >/dev/null || echo procps; [ -e /usr/lib/cni/bridge ] || [ -e /opt/cni/bin/bridge ] || echo containernetworking-plugins); \
+	test -z "$$missing" || $(call install,$$missing)
+	PATH=$(abspath $(or $(PROGRAMS),$(KUBERNETES)/bin)):$$PATH tests/kubernetes/run.py --built $(BUILT)/debug --engines $(ENGINES)/venv \
+		$(if $(filter command,$(origin RELEASED)),--released $(RELEASED)) $(ARGS)
+
+$(KUBERNETES)/bin/kubelet: | linters
+	$(LINTERS)/bin/python tests/chart/from_conda_forge.py $(foreach part,server node client,kubernetes-$(part)==1.34.3) etcd coredns $(KUBERNETES)
 
 containers: setup ## run the compose file and the systemd units in docker, and restart their processes under load (needs root and docker)
 	@docker info >/dev/null 2>&1 || { echo "needs a docker that answers: apt-get install docker.io iptables, then run dockerd"; exit 1; }
 	@command -v docker-compose >/dev/null && command -v debootstrap >/dev/null || $(call install,docker-compose debootstrap)
-	$(WEFT_FOR_TESTS)
+	$(WEFT_FOR_TESTS) --lib
 	$(IMAGE_FOR_TESTS)
 	tests/containers/compose.py --image weft:dev
 	tests/containers/units.py --weft $(BUILT)/debug/weft

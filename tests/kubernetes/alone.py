@@ -2,9 +2,9 @@
 """Tests routers without the other parts of weft, as at the beginning of the chart's README: with the Role from the chart, they watch the
 Service of plain engines while these are scaled up and down under load. No request may fail.
 
-    tests/kubernetes/alone.py [--image weft:dev]
+    tests/kubernetes/alone.py [--image IMAGE]
 
-Needs kubectl with a cluster, such as that of up.py.
+Needs kubectl with a cluster, such as that of run.py.
 """
 
 import sys

@@ -3,9 +3,9 @@
 replayed three times, each time with a new weft: without a restart; with every node daemon restarted in turn half-way; and the same with
 `node.drainSeconds=0`. Only requests after the restart count.
 
-    tests/kubernetes/drain.py [--image weft:dev] [--seed 1]
+    tests/kubernetes/drain.py [--image IMAGE] [--seed 1]
 
-Needs kubectl with a cluster of two hosts at least, such as that of up.py. The test fails if the hit rate falls below 80 % of that without
+Needs kubectl with a cluster of two hosts at least, such as that of run.py. The test fails if the hit rate falls below 80 % of that without
 restarts, or if the nodes hand over less than half of the blocks that only they had. The hit rates depend on how busy the machine is, and
 are printed.
 """
@@ -61,7 +61,7 @@ def restart(pod: str) -> tuple[int, int]:
         found = re.search(r"last_copies=(\d+) handed_over=(\d+)", log.communicate()[0])
     await_that("there is another", lambda: set(pods("node")) - others)
     again, = set(pods("node")) - others
-    # A DaemonSet allows 30 s for that (minReadySeconds). Without an engine, the node would accept no blocks from the
+    # A DaemonSet allows 5 s for that (minReadySeconds). Without an engine, the node would accept no blocks from the
     # next one.
     await_that("its engine attaches again", lambda: metric(again, "weft_node_attached_engines"))
     return int(found[1]), int(found[2])

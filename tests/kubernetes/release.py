@@ -9,6 +9,7 @@ import tempfile
 import threading
 import time
 
+import images
 from up import ROOT, kubectl, run
 
 HELM = os.environ.get("HELM", str(ROOT / "target/chart/helm"))
@@ -20,7 +21,7 @@ SLOW_MODEL = "sim-slow"
 
 def arguments(description: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--image", default="weft:dev", help="an image that the cluster's hosts have, or can pull")
+    parser.add_argument("--image", default=images.WEFT, help="an image that the cluster's hosts have, or can pull")
     return parser
 
 
@@ -116,16 +117,17 @@ def second_release(first: Release) -> None:
 
 
 class Load:
-    """`weft bench trace` in a pod. Collects its requests, with the errors of those that failed."""
+    """`weft bench trace` in a pod, or another `command` that prints such lines. Collects its requests, with the errors of those that failed."""
 
-    def __init__(self, image: str, *args: str, name: str = "load"):
+    def __init__(self, image: str, *args: str, name: str = "load", command: list[str] | None = None, host: str | None = None):
         self.lines: list[dict] = []
         self.name = name
         args = ["bench", "trace", f"--url=http://{NAME}-router.{NAMESPACE}.svc:8080", "--log=/dev/stdout", "--json", *args]
         container = {"name": "load", "image": image, "args": args, "volumeMounts": [{"name": "traces", "mountPath": "/traces"}]}
+        container |= {"command": command, "args": []} if command else {}
         volume = {"name": "traces", "configMap": {"name": "traces", "optional": True}}
         apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
-            "restartPolicy": "Never", "enableServiceLinks": False, "containers": [container], "volumes": [volume]}})
+            "nodeName": host, "restartPolicy": "Never", "enableServiceLinks": False, "containers": [container], "volumes": [volume]}})
         kubectl("wait", "-n", NAMESPACE, f"pod/{name}", "--for=jsonpath={.status.phase}=Running", "--timeout=60s")
         self.follows = subprocess.Popen(["kubectl", "logs", "-n", NAMESPACE, "-f", name], stdout=subprocess.PIPE, text=True)
         self.thread = threading.Thread(target=self._read, daemon=True)
@@ -157,8 +159,8 @@ class Load:
         return [f"{time.strftime('%H:%M:%S', time.gmtime(line['due_unix_s']))} {line['failure']}" for line in self.lines if "failure" in line]
 
 
-def apply(thing: dict) -> None:
-    kubectl("apply", "-n", NAMESPACE, "-f", "-", input=json.dumps(thing))
+def apply(thing: dict, namespace: str = NAMESPACE) -> None:
+    kubectl("apply", "-n", namespace, "-f", "-", input=json.dumps(thing))
 
 
 def rolled_out(what: str) -> None:

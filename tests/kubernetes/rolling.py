@@ -4,9 +4,9 @@ answers that take minutes, the leader is killed, the number of members changes, 
 upgraded to the next release, certificates are replaced, a host is drained, and one is removed for good. No request may fail. In the
 end, weft is uninstalled and installed again.
 
-    tests/kubernetes/rolling.py [--image weft:dev] [--next weft:next]
+    tests/kubernetes/rolling.py [--image IMAGE] [--next IMAGE]
 
-Needs kubectl with a cluster of two hosts at least, such as that of up.py. The images need a debug build: only that can behave as the
+Needs kubectl with a cluster of two hosts at least, such as that of run.py. The images need a debug build: only that can behave as the
 next release (transport/src/release.rs), which --next does with PROTOCOL_OF_WEFT=3 in its environment.
 """
 
@@ -17,6 +17,7 @@ import signal
 import sys
 import time
 
+import images
 from release import NAMESPACE, SLOW_MODEL, Load, Release, arguments, metric, pods, rolled_out, second_release
 from up import await_that, kubectl
 
@@ -71,7 +72,10 @@ def kill_leader() -> None:
 def scale_members(release: Release, members: int) -> None:
     """Changes the number of members as an operator does, by one value."""
     release.values["metadata"]["members"] = members
+    others = pods("node"), pods("router")
     release.helm("upgrade")
+    if others != (pods("node"), pods("router")):
+        raise RuntimeError("a change of members has restarted node daemons or routers")
     known = metric(leader() or pods("metadata")[0], "weft_metadata_voters")
     if known != members:
         raise RuntimeError(f"the group has {known:.0f} voters instead of {members}")
@@ -144,7 +148,7 @@ class Scenario:
 
 def main() -> None:
     parser = arguments(__doc__)
-    parser.add_argument("--next", default="weft:next", help="the same image, as the next release")
+    parser.add_argument("--next", default=images.NEXT, help="the same image, as the next release")
     args = parser.parse_args()
     hosts = kubectl("get", "nodes", "-o", "name").replace("node/", "").split()
     kubectl("label", "nodes", "--overwrite", *hosts, f"{LABEL}=node")

@@ -1,30 +1,26 @@
-#!/usr/bin/env python3
-"""Runs a real Kubernetes with three hosts on this machine, as long as a command runs, or until Ctrl-C:
+"""A real Kubernetes with three hosts on this machine, with IPv4 and IPv6. run.py starts it.
 
-    tests/kubernetes/up.py [--programs DIR] [--image weft:dev] [COMMAND...]
-
-Each host has its own namespaces for processes, mounts and networks, with a containerd, a kubelet and a kube-proxy. COMMAND finds the
-cluster through KUBECONFIG.
-
-Needs root, docker with its containerd and runc, iptables, the plugins of CNI, and in DIR or in PATH: etcd, coredns, kubectl, kubelet,
-kube-apiserver, kube-controller-manager, kube-scheduler and kube-proxy.
+Each host has its own namespaces for processes, mounts and networks, with a containerd, a kubelet and a kube-proxy. It has the labels of
+a cloud's GPU host, and says that it has GPUs. No route leads out of the cluster.
 """
 
-import argparse
 import json
 import os
 import pathlib
 import shutil
 import signal
 import subprocess
-import sys
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-STATE = ROOT / "target/kubernetes"
+STATE, LOGS = ROOT / "target/kubernetes", ROOT / "target/kubernetes-logs"
 PREFIX, SUBNET = "weft-k8s", "10.77.40"
 CONTROL, PODS, SERVICES = f"{SUBNET}.1", "10.244", "10.96.0.0/16"
-HOSTS = (1, 2, 3)
+SUBNET_6, PODS_6, SERVICES_6 = "fd77:40:", "fd77:244", "fd77:96::/112"
+HOSTS = {1: "cloud.google.com/gke-accelerator=nvidia-l4", 2: "eks.amazonaws.com/instance-gpu-manufacturer=nvidia",
+         3: "kubernetes.azure.com/accelerator=nvidia"}
+# Settings of the whole machine, which a kubelet would change. It gets copies.
+SYSCTLS = ("vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops", "kernel/keys/root_maxkeys", "kernel/keys/root_maxbytes")
 # Volumes of each host. There are two, so that a member can get a new one.
 VOLUMES = (1, 2)
 PLUGINS = next((folder for folder in ("/opt/cni/bin", "/usr/lib/cni") if os.path.exists(f"{folder}/bridge")), "/opt/cni/bin")
@@ -47,7 +43,7 @@ def write(name: str, content: dict | list | str) -> pathlib.Path:
 
 def spawn(name: str, namespace: str, *command: object) -> None:
     """Starts a program in a network namespace, with its own log."""
-    log = STATE / f"logs/{name}.log"
+    log = LOGS / f"{name}.log"
     log.parent.mkdir(exist_ok=True)
     with log.open("w") as out:
         subprocess.Popen(["nsenter", f"--net=/run/netns/{namespace}", *map(str, command)], stdin=subprocess.DEVNULL, stdout=out,
@@ -67,7 +63,7 @@ def await_that(what: str, test, within: float = 120) -> None:
         except RuntimeError as error:
             why = str(error)
         time.sleep(0.5)
-    raise RuntimeError(f"not within {within:.0f} s: {what}: {why}. Logs are in {STATE}/logs")
+    raise RuntimeError(f"not within {within:.0f} s: {what}: {why}. Logs are in {LOGS}")
 
 
 def networks() -> None:
@@ -91,10 +87,13 @@ def networks() -> None:
         run("ip", "-n", name, "link", "set", "eth0", "up")
         run("ip", "-n", name, "link", "set", "lo", "up")
         run("ip", "-n", name, "route", "add", "default", "via", CONTROL)
-        run("ip", "netns", "exec", name, "sysctl", "-qw", "net.ipv4.ip_forward=1")
+        run("ip", "netns", "exec", name, "sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
+        run("ip", "-n", name, "addr", "add", f"{SUBNET_6}:{host}/64", "dev", "eth0", "nodad")
     for host in HOSTS:
         for name in (PREFIX, *(f"{PREFIX}-{other}" for other in HOSTS if other != host)):
             run("ip", "-n", name, "route", "add", f"{PODS}.{host}.0/24", "via", f"{SUBNET}.{10 + host}")
+            if name != PREFIX:
+                run("ip", "-n", name, "route", "add", f"{PODS_6}:{host}::/64", "via", f"{SUBNET_6}:{host}")
 
 
 def control_plane() -> None:
@@ -105,9 +104,9 @@ def control_plane() -> None:
               "contexts": [{"name": "weft", "context": {"cluster": "weft", "user": "admin"}}], "current-context": "weft"}
     kubeconfig = write("kubeconfig", {"apiVersion": "v1", "kind": "Config"} | access)
     spawn("etcd", PREFIX, "etcd", f"--data-dir={STATE}/etcd", "--unsafe-no-fsync")
-    spawn("apiserver", PREFIX, "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--service-cluster-ip-range={SERVICES}",
+    spawn("apiserver", PREFIX, "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--service-cluster-ip-range={SERVICES},{SERVICES_6}",
           f"--advertise-address={CONTROL}", f"--cert-dir={STATE}/apiserver", "--allow-privileged", "--authorization-mode=RBAC",
-          "--kubelet-preferred-address-types=InternalIP",
+          "--kubelet-preferred-address-types=InternalIP", "--enable-aggregator-routing",
           f"--token-auth-file={write('tokens.csv', 'admin,admin,admin,system:masters')}", f"--service-account-key-file={key}",
           f"--service-account-signing-key-file={key}", "--service-account-issuer=https://kubernetes.default.svc")
     await_that("the API server is ready", lambda: kubectl("get", "--raw=/readyz") == "ok")
@@ -118,11 +117,12 @@ def control_plane() -> None:
     spawn("coredns", PREFIX, "coredns", f"-conf={write('Corefile', names)}")
 
 
-def host(number: int) -> None:
+def host(number: int, images: pathlib.Path) -> None:
     name = f"{PREFIX}-{number}"
     folder = STATE / name
     bridge = {"type": "bridge", "bridge": "pods", "isGateway": True, "hairpinMode": True,
-              "ipam": {"type": "host-local", "ranges": [[{"subnet": f"{PODS}.{number}.0/24"}]], "routes": [{"dst": "0.0.0.0/0"}]}}
+              "ipam": {"type": "host-local", "ranges": [[{"subnet": f"{PODS}.{number}.0/24"}], [{"subnet": f"{PODS_6}:{number}::/64"}]],
+                       "routes": [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}]}}
     write(f"{name}/cni/weft.conflist", {"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]})
     containerd = write(f"{name}/containerd.toml", f"""
 version = 2
@@ -148,12 +148,18 @@ cni = {{ bin_dir = "{PLUGINS}", conf_dir = "{folder}/cni" }}
     })
     for there in ("run", "lib", "log", *(f"lib/volumes/{volume}" for volume in VOLUMES)):
         (folder / there).mkdir(parents=True, exist_ok=True)
+    # There is no registry. Only the databases of containerd change in place.
+    run("cp", "--archive", "--link", images, folder / "lib/containerd")
+    for database in images.glob("*/*.db"):
+        run("cp", "--remove-destination", database, folder / "lib/containerd" / database.relative_to(images))
     make_cgroup(name)
     spawn(name, name, "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-ec", f"""
         mount --bind {folder}/run /run; mount --bind {folder}/lib /var/lib; mount --bind {folder}/log /var/log
+        for setting in {" ".join(SYSCTLS)}; do copy=$(mktemp -p /run); cat /proc/sys/$setting >$copy; mount --bind $copy /proc/sys/$setting; done
         containerd --config={containerd} & kube-proxy --config={proxy} &
-        kubelet --config={kubelet} --kubeconfig={STATE}/kubeconfig --hostname-override={name} --node-ip={SUBNET}.{10 + number} \\
-            --node-labels=nvidia.com/gpu.present=true & wait""")
+        # A kubelet exits while containerd is starting.
+        until kubelet --config={kubelet} --kubeconfig={STATE}/kubeconfig --hostname-override={name} --node-ip={SUBNET}.{10 + number} \\
+            --node-labels={HOSTS[number]}; do sleep 1; done""")
 
 
 def cgroups(name: str) -> list[pathlib.Path]:
@@ -186,45 +192,40 @@ def volumes() -> None:
     kubectl("apply", "-f", "-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
 
 
-def load_images(*images: str) -> None:
-    """Imports images from docker into each host, since there is no registry."""
-    archive = STATE / "images.tar"
-    run("docker", "save", "-o", archive, *images)
-    for host in HOSTS:
-        socket = STATE / f"{PREFIX}-{host}/run/containerd/containerd.sock"
-        await_that("containerd answers", lambda socket=socket: run("ctr", "-a", socket, "version"))
-        run("ctr", "-a", socket, "-n", "k8s.io", "images", "import", archive)
-
-
-def pause_image() -> None:
-    """Builds the image of the container that holds a pod's namespaces."""
-    source = write("pause/pause.c", "#include <unistd.h>\nint main(void) { for (;;) pause(); }\n")
-    run("cc", "-static", "-o", source.with_suffix(""), source)
-    write("pause/Dockerfile", 'FROM scratch\nCOPY pause /\nENTRYPOINT ["/pause"]\n')
-    run("docker", "build", "-q", "-t", "weft-pause:latest", source.parent, env=os.environ | {"DOCKER_BUILDKIT": "0"})
-
-
-def up(images: list[str]) -> None:
+def up(images: pathlib.Path) -> None:
+    """Starts the cluster. `images`: a root folder of containerd, which each host begins with."""
     down()
-    pause_image()
+    STATE.mkdir(parents=True)
     networks()
     control_plane()
     for number in HOSTS:
-        host(number)
-    load_images("weft-pause:latest", *images)
+        host(number, images)
     volumes()
     await_that("all hosts are ready", lambda: kubectl("get", "nodes", "--no-headers").count(" Ready ") == len(HOSTS))
+    for number in HOSTS:
+        kubectl("patch", "node", f"{PREFIX}-{number}", "--subresource=status", "-p", json.dumps({"status": {"capacity": {"nvidia.com/gpu": "8"}}}))
+
+
+def kill(name: str) -> None:
+    """Kills all processes of a host, or of the control plane."""
+    for pid in run("ip", "netns", "pids", name).split():
+        try:
+            os.kill(int(pid), signal.SIGKILL)
+        except ProcessLookupError:
+            continue
+
+
+def power_off(name: str) -> None:
+    """Ends a host, without a last packet to anybody."""
+    run("ip", "-n", name, "link", "set", "eth0", "down")
+    kill(name)
 
 
 def down() -> None:
     """Removes what this run has created, or an earlier one has left behind."""
     names = [name for name in (PREFIX, *(f"{PREFIX}-{host}" for host in HOSTS)) if os.path.exists(f"/run/netns/{name}")]
     for name in names:
-        for pid in run("ip", "netns", "pids", name).split():
-            try:
-                os.kill(int(pid), signal.SIGKILL)
-            except ProcessLookupError:
-                continue
+        kill(name)
     for name in names:
         run("ip", "netns", "delete", name)
         for folder in cgroups(name):
@@ -240,30 +241,3 @@ def remove(cgroup: pathlib.Path) -> bool:
     except OSError:
         return False
     return True
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--programs", default="", help="a folder with the programs of Kubernetes")
-    parser.add_argument("--image", action="append", default=[], help="an image of docker that hosts get")
-    parser.add_argument("command", nargs=argparse.REMAINDER)
-    args = parser.parse_args()
-    os.environ["PATH"] = f"{os.path.abspath(args.programs)}:{os.environ['PATH']}" if args.programs else os.environ["PATH"]
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    os.environ["KUBECONFIG"] = str(STATE / "kubeconfig")
-    try:
-        up(args.image)
-        if args.command:
-            sys.exit(subprocess.run(args.command).returncode)
-        print(f"export KUBECONFIG={STATE}/kubeconfig", flush=True)
-        signal.pause()
-    except KeyboardInterrupt:
-        pass
-    except (RuntimeError, OSError) as error:
-        sys.exit(f"up.py: {error}")
-    finally:
-        down()
-
-
-if __name__ == "__main__":
-    main()

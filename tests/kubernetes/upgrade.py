@@ -1,0 +1,64 @@
+"""Upgrades the last release with `--reuse-values`, and rolls it back, while real vLLM engines serve through its routers.
+
+The engines are set up as that release's README says. They have its Python package, with today's extension module.
+"""
+
+import os
+import tempfile
+from pathlib import Path
+
+import images
+import stock
+from release import HELM
+from rolling import Scenario
+from stock import SECOND, THIRD, roster, settled
+from up import ROOT, STATE, await_that, kubectl, run
+
+RELEASE = "48ee7d3d"
+
+
+def start_engines(sources: Path) -> None:
+    run("strip", "-o", sources / "connectors/weft_kv/_native.abi3.so", f"{os.environ['BUILT']}/libweft_kv_native.so")
+    for host in (SECOND, THIRD):
+        run("cp", "-r", sources / "connectors/weft_kv", STATE / host / "lib")
+    variables = [
+        {"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
+        {"name": "WEFT_URL", "value": "http://$(POD_IP):8000"},
+        {"name": "WEFT_ENDPOINT", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
+        {"name": "TRANSFER", "valueFrom": {"configMapKeyRef": {"name": "weft-connection", "key": "vllm-kv-transfer-config"}}},
+    ]
+    volumes = [{"name": "weft", "hostPath": {"path": "/run/weft"}}, {"name": "wheel", "hostPath": {"path": "/var/lib/weft_kv"}}]
+    mounts = [{"name": "weft", "mountPath": "/run/weft"}, {"name": "wheel", "mountPath": "/opt/engines/weft_kv"}]
+    args = [*stock.VLLM.split(), "--kv-transfer-config=$(TRANSFER)"]
+    stock.start_two("weft", {"volumes": volumes}, args=args, env=variables, volumeMounts=mounts)
+
+
+def change(image: str, *command: object) -> None:
+    run(HELM, *command, "-n", "weft", "--wait", "--timeout=15m")
+    running = ["get", "pods", "-n", "weft", "-lapp.kubernetes.io/component in (metadata,node,router)"]
+    await_that(
+        f"all run {image}", lambda: set(kubectl(*running, "-o", "jsonpath={..spec.containers[0].image}").split()) == {image}, 300
+    )
+    await_that("the same hosts have daemons", lambda: list(roster("nodes")) == [SECOND, THIRD])
+    run(HELM, "test", "weft", "-n", "weft", "--logs")
+
+
+def main(sources: Path) -> None:
+    run("git", "archive", "-o", sources / "all.tar", RELEASE, "charts", "connectors/weft_kv", cwd=ROOT)
+    run("tar", "-xf", "all.tar", cwd=sources)
+    kubectl("label", "nodes", SECOND, THIRD, "nvidia.com/gpu.present=true")
+    values = f"{stock.SMALL},image.repository={images.REGISTRY}/weft,router.keyless=true"
+    change(images.RELEASED, "install", "weft", sources / "charts/weft", "--create-namespace", "--set", values)
+    start_engines(sources)
+    first, second = settled("weft", "vllm", 2)
+    scenario = Scenario(stock.chats("routers", stock.ROUTER))
+    upgrade = ("upgraded", images.WEFT, "upgrade", "weft", ROOT / "charts/weft", "--reuse-values")
+    for seed, (name, *step) in enumerate([upgrade, ("rolled back", images.RELEASED, "rollback", "weft")]):
+        stock.ask(first, seed)
+        scenario.phase(name, lambda step=step: change(*step))
+        assert stock.ask(second, seed)["cached_tokens"] > 0, "what was cached before is a hit"
+
+
+if __name__ == "__main__":
+    with stock.test_bed(), tempfile.TemporaryDirectory() as temporary:
+        main(Path(temporary))
