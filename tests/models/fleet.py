@@ -43,6 +43,12 @@ class Fleet(unittest.TestCase):
     def setUp(self):
         self.name = f"model-{next(NUMBERS)}"
 
+    def skipTest(self, reason):  # noqa: N802
+        """Skip, with a note for tests/skips/report.sh."""
+        with Path(os.environ.get("SKIPS", os.devnull)).open("a") as skips:
+            print(self.id(), reason, file=skips)
+        super().skipTest(reason)
+
     def model(self, name: str) -> Path:
         if not (self.root / name).exists():
             tiny_models.make(name, self.root / name)

@@ -9,6 +9,10 @@ from processes import connector, tier
 from fleet import Fleet, ids
 from forked import scheduler
 
+# isort: split
+
+import torch
+
 
 def pod(number: int) -> dict:
     address = f"127.0.9.{number}"
@@ -37,11 +41,22 @@ class Sharing(Fleet):
         one.ask(ids(seed))
         self.assertEqual(two.ask(ids(seed)), one.ask(ids(seed)))
 
-    def test_replicas_of_a_quantised_model_in_pods_of_their_own(self):
+    def replicas(self, model: str):
         spelt_out = {"VLLM_USE_DEEP_GEMM": "1", "VLLM_DISABLE_COMPILE_CACHE": "0", "HOME": str(self.root)}
-        one = self.start("llama_awq", variables=pod(1))
-        two = self.start("llama_awq", node=2, variables=pod(2) | spelt_out, trust_remote_code=True, kv_cache_dtype="auto")
-        self.shares(self.attached(one), self.attached(two))
+        one = self.start(model, variables=pod(1))
+        two = self.start(model, node=2, variables=pod(2) | spelt_out, trust_remote_code=True, kv_cache_dtype="auto")
+        return self.attached(one), self.attached(two)
+
+    def test_replicas_in_pods_of_their_own(self):
+        self.shares(*self.replicas("llama"))
+
+    def test_replicas_of_a_quantised_model_in_pods_of_their_own(self):
+        one, two = self.replicas("llama_awq")
+        self.assertNotEqual(self.cache_id(one), 0)
+        self.assertEqual(self.cache_id(one), self.cache_id(two, node=2))
+        if not hasattr(torch.ops._C, "cpu_gemm_wna16"):  # noqa: SLF001
+            self.skipTest("only the caches' IDs were compared: without AVX-512, vLLM 0.32 loads an AWQ model, but cannot run it")
+        self.shares(one, two)
 
     def test_prefill_and_decode_engines_and_one_that_allows_adapters(self):
         prefill = self.start(all2all_backend="deepep_high_throughput", max_num_batched_tokens=1024)
@@ -66,8 +81,8 @@ class Sharing(Fleet):
         self.await_shown("doctor", "attention_backends")
         self.assertNotEqual(*(self.cache_id(engine) for engine in (one, two)))
 
-    def cache_id(self, engine) -> float:
-        return self.cluster.metric(1, f'weft_node_engine_cache_id{{engine="{engine.name}",model="{self.name}"}}')
+    def cache_id(self, engine, node=1) -> float:
+        return self.cluster.metric(node, f'weft_node_engine_cache_id{{engine="{engine.name}",model="{self.name}"}}')
 
     def declared_by_doctor(self, **settings):
         """Start an engine with these settings and with what `weft doctor` prints about such an engine."""
