@@ -109,7 +109,14 @@ def test_values_keep_the_meaning_that_they_have_for_kubectl(line_end):
     assert (result["spec"]["hostIPC"], result["spec"]["volumes"][0]["secret"]) == (True, {"defaultMode": 0o440})
 
 
-@pytest.mark.parametrize(("text", "reason"), [(f"{SERVICE}---\na: [", "line 4"), (SERVICE.encode("utf-16"), "UTF-16")])
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (f"{SERVICE}---\na: [", "line 4"),
+        (SERVICE.encode("utf-16"), "UTF-16"),
+        (f"{SERVICE}---\na:\u00a0b\nc: d", "Line 5 has a no-break space"),
+    ],
+)
 def test_a_file_that_is_no_yaml_is_refused(text, reason):
     done = inject(text)
     assert (done.returncode, done.stdout) == (64, b"") and reason in done.stderr.decode()

@@ -79,7 +79,7 @@ pub fn manifests(injection: &Injection, input: &str) -> Result<Injected, String>
         let options = serde_saphyr::options! { legacy_octal_numbers: true };
         let parsed = serde_saphyr::from_str_with_options::<Option<Value>>(&document, options);
         let invalid = |error: &dyn std::error::Error| format!("in the document that begins at line {line}: {error}");
-        let before = parsed.map_err(|error| invalid(&error))?.unwrap_or_default();
+        let before = parsed.map_err(|error| invalid(&error) + &invisible_fault(&document, line))?.unwrap_or_default();
         let mut object = before.clone();
         let objects = match object.get_mut("items").and_then(Value::as_array_mut) {
             Some(listed) => listed.as_mut_slice(),
@@ -99,6 +99,14 @@ pub fn manifests(injection: &Injection, input: &str) -> Result<Injected, String>
         }
     }
     Ok(result)
+}
+
+/// A hint at no-break spaces, which come with text from web pages, and look like spaces in the parser's excerpt.
+fn invisible_fault(document: &str, first_line: usize) -> String {
+    match document.lines().position(|line| line.contains('\u{a0}')) {
+        Some(at) => format!("\nLine {} has a no-break space: replace it with a plain one", first_line + at),
+        None => String::new(),
+    }
 }
 
 /// Each document with the number of its first line. As for kubectl, a line that begins with `---` begins another.
