@@ -27,7 +27,7 @@ CHATS = {"node-1": "engine-1", "node-2": "engine-2"}
 PROBES = {"node-1": "engine-3", "node-2": "engine-4"}
 # Fewest requests while a process is replaced: fewer would prove nothing.
 REQUESTS_MIN = 20
-# Each pass replaces all processes. Members come first, and nodes and routers may follow in any order (docs/operations.md). While the last
+# Each pass replaces all processes. Members come first, and nodes and routers may follow in any order (docs/upgrades.md). While the last
 # router of a pass is replaced, no member runs: it starts with what the other release has saved.
 PASSES = [
     ("upgrade", "new", [*MEMBERS, *NODES, *ROUTERS]),

@@ -16,7 +16,7 @@
 //! - if a driver call fails, the error names it, and nothing leaks.
 //!
 //! # Absent on purpose
-//! - any kernel: gathering pages that are not contiguous is left to the engine (`docs/gpu.md` has the figures);
+//! - any kernel: gathering pages that are not contiguous is left to the engine (`docs/gpu-copies.md` has the figures);
 //! - which block belongs to whom: that is up to the node and the connector.
 
 #![expect(

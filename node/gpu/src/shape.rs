@@ -238,7 +238,7 @@ mod tests {
         assert!(shape.pieces(&Row { layout: 2, ..row }, 100).is_err());
     }
 
-    /// The counts of docs/gpu.md: a block of 64 tokens, Llama-3.1-8B, bf16, pages of 16 tokens.
+    /// The counts of docs/gpu-copies.md: a block of 64 tokens, Llama-3.1-8B, bf16, pages of 16 tokens.
     #[test]
     fn pieces_of_real_layouts_are_as_many_as_the_docs_say() {
         let page_bytes = 16 * 8 * 2 * 128 * 2;

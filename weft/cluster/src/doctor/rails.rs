@@ -89,7 +89,7 @@ fn of_paths(all: &[Checked<'_>]) -> Option<Finding> {
 fn of_routes(all: &[Checked<'_>]) -> Option<Finding> {
     let shared: BTreeSet<_> = all.iter().filter_map(|one| one.response.shared_network.as_deref()).collect();
     let seen = format!("several rails of a node are in {}", Vec::from_iter(shared.iter().copied()).join(", "));
-    let remedy = "Linux sends over one card only, unless the host routes by source address (docs/network.md#several-cards). \
+    let remedy = "Linux sends over one card only, unless the host routes by source address (docs/network.md#several-nics). \
                   If it does, ignore this";
     (!shared.is_empty()).then(|| Finding::poor("rail routes", seen, remedy))
 }
