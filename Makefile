@@ -40,9 +40,10 @@ twins_of_classes = first=$(2); for version in $(VLLM); do \
 	SEEDS=$(1) FIRST_SEED=$$first $(TEST_TWINS) test_classes $(abspath $(VERSIONS))/$$version || status=1; first=$$((first + $(3))); done;
 TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
-# Folder for ruff, mypy, cargo-deny and, unless it is installed, nextest.
+# Folder for ruff, mypy, cargo-deny, mdBook, lychee and, unless it is installed, nextest.
 LINTERS ?= target/linters
 DENY = $(LINTERS)/cargo-deny/bin/cargo-deny
+SITE_TOOLS = $(LINTERS)/site/bin
 NEXTEST := $(or $(shell command -v cargo-nextest),$(LINTERS)/cargo-nextest/bin/cargo-nextest)
 
 # The commit with which `make check` compares. Default: the last one, or the one before if nothing has changed since.
@@ -237,7 +238,7 @@ rdma: setup ## fetch by RDMA between two nodes, with faults, in an emulated gues
 	faults=$$($(CARGO) test --locked -p weft-rdma --test faults --no-run 2>&1 | sed -n 's/^ *Executable .*(\(.*\))$$/\1/p') && [ -n "$$faults" ] && \
 	MEMORY=2G tests/network/soft_roce.sh sh -c "$$faults --ignored --test-threads 1 && tests/network/rdma.py $(BUILT)/debug/weft"
 
-verify: setup verify-python $(DENY) ## check formatting, lints, types, licences and documentation, without changing files
+verify: setup verify-python site $(DENY) ## check formatting, lints, types, licences and documentation, without changing files
 	$(CARGO) fmt --all --check
 	$(DENY) --locked --log-level error check bans licenses sources
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
@@ -367,13 +368,25 @@ deny: $(DENY) ## check the dependencies' licences, advisories and sources (insta
 	$(DENY) check bans licenses sources
 	$(DENY) check advisories
 
+.PHONY: site tutorial
+site: $(SITE_TOOLS)/mdbook ## build the manual as a site with search in target/site/book, and check its links
+	@rm -rf target/site
+	python3 docs/site/gather.py target/site
+	$(SITE_TOOLS)/mdbook build target/site
+	$(SITE_TOOLS)/lychee --offline --include-fragments --no-progress --root-dir $(abspath target/site/book) 'target/site/book/**/*.html'
+	@echo "Open target/site/book/index.html in a browser."
+
+tutorial: build versions-tools fault-tools ## follow docs/get-started.md with real vLLM on two hosts, which are namespaces (downloads a small model)
+	@command -v curl >/dev/null && command -v jq >/dev/null || $(call install,curl jq)
+	tests/tutorial/run.sh $(abspath $(ENGINES) $(BUILT)/debug target/tutorial)
+
 doc: ## build the crates' documentation, and open it in a browser
 	$(CARGO) doc --workspace --no-deps --open
 
 # The part of `make verify` for Python. ruff.toml names the files that are older than the linter.
 verify-python: linters
 	export PATH=$(abspath $(LINTERS))/bin:$$PATH && ruff check && ruff format --check && cd connectors && mypy && \
-		mypy --ignore-missing-imports ../lab/real
+		mypy --ignore-missing-imports ../lab/real ../docs/site
 
 linters:
 	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)
@@ -382,6 +395,9 @@ linters:
 
 $(DENY): | linters
 	$(LINTERS)/bin/python tests/chart/from_conda_forge.py cargo-deny==0.19.0 $(LINTERS)/cargo-deny
+
+$(SITE_TOOLS)/mdbook: | linters
+	$(LINTERS)/bin/python tests/chart/from_conda_forge.py mdbook==0.5.2 lychee==0.23.0 $(LINTERS)/site
 
 $(LINTERS)/cargo-nextest/bin/cargo-nextest: | linters
 	$(LINTERS)/bin/python tests/chart/from_conda_forge.py cargo-nextest==0.9.132 $(LINTERS)/cargo-nextest

@@ -18,6 +18,7 @@ TARGETS = {
     "versions": ("connectors/", "tests/versions/"),
     "build stage-twins": ("connectors/", "tests/twins/"),
     "chart": ("charts/", "tests/chart/"),
+    "site": ("docs/",),
 }
 """Targets of make, and the folders that they test."""
 
