@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn invalid_arguments_are_refused_by_the_parser() {
         assert!(error("weft unpin x").contains("from `weft pins`"));
-        assert!(error("weft metadata backup -").contains("cannot be written to standard output"));
+        assert!(error("weft metadata restore - --stage data --config m.toml").contains("cannot be used with"));
         assert!(error("weft certs revoke n1.pem --reason=").contains("a value is required"));
         assert!(error("weft tenant add two/words").contains("expected 1 to 63 characters"));
         assert!(error("weft tenant set-quota acme ram=1GiB").contains("expected host or disk"));
