@@ -5,6 +5,7 @@
 //! noticed.
 
 mod blocks;
+mod conversations;
 mod log;
 mod socket;
 mod text;
@@ -24,7 +25,10 @@ pub struct Seed {
 /// All seeds.
 #[must_use]
 pub fn all() -> Vec<Seed> {
-    [blocks::seeds(), log::seeds(), socket::seeds(), text::seeds(), wire::seeds()].into_iter().flatten().collect()
+    [blocks::seeds(), conversations::seeds(), log::seeds(), socket::seeds(), text::seeds(), wire::seeds()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Joins pieces, each with a length of two bytes in front.

@@ -5,6 +5,7 @@ mod body;
 mod command;
 mod compressed;
 mod config;
+mod conversations;
 mod disk;
 mod drives;
 mod engine_socket;
@@ -36,6 +37,7 @@ pub fn run(target: &str, input: &[u8]) -> bool {
         "command" => typed(input, command::check),
         "compressed" => typed(input, compressed::check),
         "config" => typed(input, config::check),
+        "conversations" => typed(input, conversations::check),
         "disk" => typed(input, disk::check),
         "drives" => typed(input, drives::check),
         "engine_socket" => typed(input, engine_socket::check),

@@ -1,28 +1,55 @@
 //! Joins what engines announce of their requests with what routers say of them, and keeps the result for all routers
-//! (docs/adr/0049). Nothing of it is stored: after a restart of the node, routers still have what they had.
+//! (docs/adr/0049).
 
 mod announced;
+mod file;
 mod log;
+mod saver;
 
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use prometheus::{IntCounter, IntGauge, Registry};
 use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use weft_attach::{AnnouncePrompt, AnnounceResponse};
+use weft_conversations::{AskCues, CueList, Table};
+use weft_store::AtRestKeys;
 use weft_transport::{Publisher, Routes};
 use weft_types::{
     AskPrompt, Conversation, EnginePrompt, FindConversation, FindRequest, FindResponse, FollowConversations,
-    FollowRequest, PromptRequest, PromptResponse, Remember, RememberRequest, Role,
+    FollowRequest, PromptRequest, PromptResponse, Remember, RememberPart, RememberRequest, Role, metrics,
 };
 
 use self::announced::Announced;
+use self::file::Journal;
+pub use self::file::read as read_conversations;
 use self::log::Log;
+use crate::tasks::Tasks;
+use crate::tiers::Tiers;
 
-/// Most memory that conversations take.
-pub(crate) const MEMORY_MAX: usize = announced::BYTES_MAX + log::BYTES_MAX;
+/// Memory of the table on any node: for a million blocks. Drives add to it.
+const TABLE_BYTES_MIN: usize = 64 << 20;
+
+/// Most memory that conversations take, without what drives add.
+pub(crate) const MEMORY_MAX: usize = announced::BYTES_MAX + TABLE_BYTES_MIN;
+
+/// Conversations whose cues are in one message: a router adds them in a millisecond.
+const CUED_AT_ONCE: usize = 2048;
+
+metrics! {
+    /// Metrics of the conversations that a node remembers.
+    struct Metrics {
+        /// Memory of the conversations by which routers find cached prompts without a tokenizer.
+        bytes: IntGauge("weft_node_conversation_bytes"),
+        /// Conversations that were forgotten for lack of memory, although their blocks were still cached.
+        dropped_early: IntCounter("weft_node_conversations_dropped_early_total"),
+    }
+}
 
 /// Most routers' requests that wait for an engine: a quarter of the streams of a connection. Further ones are answered at
 /// once, and their routers ask again when the response begins.
@@ -35,6 +62,9 @@ pub(crate) struct Conversations {
     has_news: Notify,
     waiting: Semaphore,
     log: watch::Sender<Log>,
+    /// `None`: nothing is remembered, since the node has no cluster with routers.
+    tiers: Option<Tiers>,
+    metrics: Metrics,
 }
 
 impl Default for Conversations {
@@ -43,12 +73,32 @@ impl Default for Conversations {
             announced: Mutex::default(),
             has_news: Notify::new(),
             waiting: Semaphore::new(WAITING_MAX),
-            log: watch::Sender::default(),
+            log: watch::Sender::new(Log::new(Table::default(), 0)),
+            tiers: None,
+            metrics: Metrics::register(&Registry::new()),
         }
     }
 }
 
 impl Conversations {
+    /// Reads those that were saved, and saves new ones. `for_drives`: further memory for the table, in bytes.
+    pub(crate) fn open(
+        state_dir: &Path,
+        keys: Option<Arc<AtRestKeys>>,
+        for_drives: u64,
+        tiers: Tiers,
+        registry: &Registry,
+        tasks: &Tasks,
+    ) -> Self {
+        let bytes_max = TABLE_BYTES_MIN + usize::try_from(for_drives).unwrap_or(0);
+        let (journal, table) = crate::arenas::beside_the_worker(|| Journal::open(state_dir, keys, bytes_max));
+        let metrics = Metrics::register(registry);
+        metrics.bytes.set(i64::try_from(table.bytes()).unwrap_or(i64::MAX));
+        let log = watch::Sender::new(Log::new(table, bytes_max));
+        tasks.tracker.spawn(saver::keep_saved(journal, log.clone(), tasks.stop.clone()));
+        Self { log, tiers: Some(tiers), metrics, ..Self::default() }
+    }
+
     /// An engine has taken a request.
     pub(crate) fn add_prompt(&self, AnnouncePrompt { tag, tokens, is_stored, blocks }: AnnouncePrompt) {
         self.announced.lock().add_prompt(Instant::now(), tag, EnginePrompt { tokens, is_stored, blocks });
@@ -63,7 +113,7 @@ impl Conversations {
 
     /// Adds the procedures for routers and operators.
     pub(crate) fn routes(self: &Arc<Self>, routes: Routes) -> Routes {
-        let [asked, told, followed, searched] = [(); _].map(|()| Arc::clone(self));
+        let [asked, told, told_part, followed, cued, searched] = [(); _].map(|()| Arc::clone(self));
         let prompt = move |_, request| {
             let asked = Arc::clone(&asked);
             async move { Ok(PromptResponse(asked.prompt(request).await)) }
@@ -71,6 +121,17 @@ impl Conversations {
         let remember = move |_, request| {
             told.remember(request);
             std::future::ready(Ok(()))
+        };
+        let remember_part = move |_, part| {
+            told_part.publish(Some(part));
+            std::future::ready(Ok(()))
+        };
+        let cues = move |_, request, publisher| {
+            let log = cued.log.subscribe();
+            async move {
+                send_cues(log, request, publisher).await;
+                Ok(())
+            }
         };
         let follow = move |_, request, publisher| {
             let log = followed.log.subscribe();
@@ -81,13 +142,15 @@ impl Conversations {
         };
         let find = move |_, request: FindRequest| {
             let found = searched.log.borrow().most_like(&request);
-            std::future::ready(Ok(FindResponse(found.as_deref().cloned())))
+            std::future::ready(Ok(FindResponse(found.map(|record| record.conversation()))))
         };
         routes
             .rpc::<AskPrompt, _, _>(&[Role::Router], prompt)
             .rpc::<Remember, _, _>(&[Role::Router], remember)
             .subscription::<FollowConversations, _, _>(&[Role::Router], follow)
-            .rpc::<FindConversation, _, _>(&[Role::Admin], find)
+            .subscription::<AskCues, _, _>(&[Role::Router], cues)
+            .rpc::<RememberPart, _, _>(&[Role::Router], remember_part)
+            .rpc::<FindConversation, _, _>(&[Role::Admin, Role::Router], find)
     }
 
     async fn prompt(&self, PromptRequest { tag, wait_ms }: PromptRequest) -> Option<EnginePrompt> {
@@ -112,25 +175,42 @@ impl Conversations {
     }
 
     fn publish(&self, conversation: Option<Conversation>) {
-        if let Some(conversation) = conversation {
-            self.log.send_modify(|log| log.add(conversation));
-        }
+        let Some((conversation, tiers)) = conversation.zip(self.tiers.as_ref()) else { return };
+        self.log.send_modify(|log| {
+            self.metrics.dropped_early.inc_by(log.add(conversation, |block| tiers.has(block)));
+            self.metrics.bytes.set(i64::try_from(log.table.bytes()).unwrap_or(i64::MAX));
+        });
     }
 }
 
 /// Sends conversations to a router until it is gone. A slow one misses those that the log has dropped meanwhile.
 async fn follow(mut log: watch::Receiver<Log>, request: FollowRequest, mut publisher: Publisher<Conversation>) {
-    let mut next = log.borrow().first_within(request.earlier_bytes);
+    let (mut next, _) = log.borrow().table.latest(request.earlier_bytes);
     loop {
-        let found = log.borrow_and_update().from(next);
+        let found = log.borrow_and_update().table.added_from(next);
         let goes_on = match found {
-            Some((number, conversation)) => {
+            Some((number, record)) => {
                 next = number + 1;
-                publisher.publish(&conversation).await.is_ok()
+                publisher.publish(&record.conversation()).await.is_ok()
             }
             None => log.changed().await.is_ok(),
         };
         if !goes_on {
+            return;
+        }
+    }
+}
+
+/// Sends the cues of all conversations, the oldest first, unless the router gets them whole.
+async fn send_cues(log: watch::Receiver<Log>, request: FollowRequest, mut publisher: Publisher<CueList>) {
+    let lists = spawn_blocking(move || {
+        let (_, are_all) = log.borrow().table.latest(request.earlier_bytes);
+        let records = if are_all { Vec::new() } else { log.borrow().table.snapshot().0 };
+        let lists = records.chunks(CUED_AT_ONCE).map(|some| some.iter().flat_map(|record| record.cues()).collect());
+        lists.map(CueList).collect::<Vec<_>>()
+    });
+    for list in lists.await.unwrap_or_default() {
+        if publisher.publish(&list).await.is_err() {
             return;
         }
     }

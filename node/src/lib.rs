@@ -81,6 +81,7 @@ pub use at_rest::AtRestFault;
 pub use boot::BootError;
 pub use clear::{Clear, ClearForGood, ClearForGoodRequest, ClearRequest, ClearResponse};
 pub use config::{AtRestConfig, Config, DiskConfig, DrainConfig, EngineConfig, ServesConfig};
+pub use conversations::read_conversations;
 pub use disk::{DiskFault, DriveRecord};
 pub use drain::{Drain, DrainPhase, DrainProgress, DrainRequest};
 pub use events::EventsFault;

@@ -75,7 +75,7 @@ metrics! {
         reports_waiting: IntGauge("weft_node_waiting_reports"),
         /// The directory lists one in so many blocks of a tier: 1, unless it has no room for all.
         listing_stride: IntGaugeVec("weft_node_listing_stride"; "tier"),
-        /// Most openings of prompts that the disk tier may list while it lists a sample.
+        /// Most openings of prompts that a tier may list while it lists a sample.
         openings_max: IntGauge("weft_node_listed_openings_max"),
         /// Blocks of values that were taken out of the directory to make room for newer ones.
         unlisted_values: IntCounter("weft_node_unlisted_value_blocks_total"),

@@ -155,7 +155,7 @@ impl Node {
         let listener = listen(&config.socket, &policy).await?;
         owner.claim(&socket)?;
         let joining = fabric.as_ref().filter(|_| !config.metadata.is_empty());
-        let clustered = joining.map(|fabric| Clustered::join(&basis, &tiers, fabric, boot.incarnation));
+        let clustered = joining.map(|fabric| Clustered::join(&basis, &tiers, fabric, boot.incarnation, indexes));
         let fetcher = start_fetcher(&basis, &tiers, clustered.as_ref());
         let peers = clustered.as_ref().map(|clustered| HeirPeers(Arc::clone(&clustered.others)));
         let told = Told::start(&basis, &tiers, clustered.as_ref(), gate);

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use weft_types::BlockHash;
+
 use crate::arenas::Arenas;
 use crate::disk::{Disk, OpenDrives};
 use crate::object::Objects;
@@ -24,6 +26,12 @@ impl Tiers {
             .map(|arena| arena.tier().held())
             .map(|held| (held.complete + held.on_device) as u64)
             .sum()
+    }
+
+    /// Whether a block is in host memory, on a device that backs it, or on disk.
+    pub(crate) fn has(&self, block: &BlockHash) -> bool {
+        self.arenas.all().iter().any(|arena| arena.tier().lists(block))
+            || self.disk_tier().is_some_and(|disk| disk.contains(block))
     }
 
     /// The drives of the disk tier that are in use.

@@ -69,8 +69,8 @@ pub struct Config {
     /// `weft_follower_evicted_blocks_total` counts them. Default 2 GiB: some 35 million blocks.
     pub index_bytes: ByteSize,
     /// Most memory for the blocks that engines have made of earlier requests, by which prompts are found without a
-    /// tokenizer, in bytes. When it is full, the oldest conversations are forgotten;
-    /// `weft_router_conversations_evicted_total` counts them. Default 256 MiB: some 330 million tokens.
+    /// tokenizer, in bytes. Half of it has the latest conversations, and half says which node to ask for each older one.
+    /// Default 256 MiB: 140 million distinct tokens, and 8 million conversations.
     pub conversation_bytes: ByteSize,
     /// Names of the models whose blocks are in the local copy of the index, to save memory where a router serves few of
     /// many models. The copy then has the blocks of engines that serve one of these models, and of the nodes beside

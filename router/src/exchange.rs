@@ -21,6 +21,7 @@ use weft_types::EndpointId;
 use crate::admission::{Admitted, Passing};
 use crate::metrics::Metrics;
 use crate::refusal::Refusal;
+use crate::response_lengths::ResponseLengths;
 use crate::sent_request::SentRequest;
 use crate::traces::Trace;
 use crate::usage::{Meter, Usage};
@@ -44,6 +45,8 @@ pub(crate) struct Exchange {
     reported_tokens: u32,
     /// The router has asked the engine for the usage of a stream, and the client has not.
     pub(crate) hides_usage: bool,
+    /// Where the length of its response is noted, if an engine may store that.
+    pub(crate) lengths: Option<Arc<ResponseLengths>>,
     /// Counts it at the endpoint that it was sent to.
     pub(crate) booking: Option<Booking>,
     /// The endpoint whose answer is awaited, or both endpoints of a pair; empty once an answer begins.
@@ -102,6 +105,7 @@ impl Exchange {
             pieces: 0,
             reported_tokens: 0,
             hides_usage: false,
+            lengths: None,
             booking: None,
             waits: [None, None],
             sent: None,
@@ -237,6 +241,9 @@ impl Exchange {
         self.metrics.tenants.used(sent.tenant.as_ref(), prompt_tokens, output_tokens);
         if let Some(passing) = &self.passing {
             passing.used(&sent.tenant, prompt_tokens, output_tokens);
+        }
+        if let Some((lengths, response)) = self.lengths.as_ref().zip(meter.id).filter(|_| prompt_tokens > 0) {
+            lengths.set(response, prompt_tokens.saturating_add(output_tokens));
         }
         self.teach(output_tokens);
         if self.outcome == Outcome::Answered {

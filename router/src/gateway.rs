@@ -67,6 +67,7 @@ use crate::metrics::Metrics;
 use crate::refusal::{Api, Refusal};
 use crate::relay::Relay;
 use crate::request_id::{self, RequestId};
+use crate::response_lengths::ResponseLengths;
 use crate::traces::Traces;
 
 pub(crate) const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-weft-request-id");
@@ -97,6 +98,7 @@ pub(crate) struct Gateway {
     pub(crate) prompts: Arc<Prompts>,
     /// `None` without a fabric, since there are no nodes to send hints to.
     pub(crate) hints: Option<Arc<Hints>>,
+    pub(crate) response_lengths: Arc<ResponseLengths>,
     pub(crate) history: Arc<History>,
     pub(crate) upstream: Upstream,
     pub(crate) metrics: Arc<Metrics>,

@@ -48,6 +48,7 @@ mod prompt_summary;
 mod refusal;
 mod relay;
 mod request_id;
+mod response_lengths;
 mod router;
 mod sent_request;
 mod server;

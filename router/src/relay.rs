@@ -82,7 +82,7 @@ impl Relay {
         let heard = tokio::time::Instant::now();
         let is_stream = events.is_some() && ends_as == Outcome::Answered;
         let filter = (is_stream && exchange.hides_usage).then(UsageFilter::default);
-        let mut meter = Meter::new(is_stream);
+        let mut meter = Meter::new(is_stream).with_id(exchange.lengths.is_some());
         if let Some(bytes) = first.as_ref().and_then(Frame::data_ref) {
             meter.push(bytes);
         }

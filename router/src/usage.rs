@@ -21,6 +21,7 @@ pub(crate) use self::counts::Usage;
 use self::estimate::OutputEstimate;
 pub(crate) use self::filter::UsageFilter;
 use crate::called_tool::called_tool;
+use crate::response_lengths::ResponseKey;
 
 /// Reads a response piece by piece.
 #[derive(Debug, Default)]
@@ -32,6 +33,9 @@ pub(crate) struct Meter {
     unfinished: Vec<u8>,
     /// Name of the tool that the response calls, or of the last one.
     tool: Option<Box<[u8]>>,
+    /// The response's id has yet to be read.
+    wants_id: bool,
+    pub(crate) id: Option<ResponseKey>,
 }
 
 impl Meter {
@@ -43,7 +47,16 @@ impl Meter {
         Self { estimate: is_stream.then(OutputEstimate::default), ..Self::default() }
     }
 
+    /// The same, for a response whose id is needed, or is not.
+    pub(crate) fn with_id(self, wants_id: bool) -> Self {
+        Self { wants_id, ..self }
+    }
+
     pub(crate) fn push(&mut self, piece: &[u8]) {
+        if self.wants_id {
+            self.id = ResponseKey::read(piece);
+            self.wants_id = self.id.is_none();
+        }
         if let Some(name) = called_tool(piece) {
             self.tool = Some(name.into());
         }

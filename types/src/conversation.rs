@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BlockHash, ContractId, control_message, methods};
 
-// Method numbers 100 to 109 belong to these procedures of the node. The release of commit f29358a9 refuses them.
+// Method numbers 100 to 119 belong to the node. The release of commit f29358a9 refuses them.
 methods! {
     /// Returns what an engine has announced under a tag. For routers.
     pub AskPrompt = 100, "prompt": PromptRequest => PromptResponse;
@@ -21,10 +21,13 @@ methods! {
     pub Remember = 101, "remember": RememberRequest => ();
     /// The conversations that a node remembers, the oldest first, and then each new one. For routers.
     pub FollowConversations = 102, "conversations": FollowRequest => Conversation;
-    /// Returns the conversation that has the most in common with some content. For operators.
+    /// Returns the conversation that has the most in common with some content. For operators, and since 0.2.0 for routers.
     pub FindConversation = 103, "conversation": FindRequest => FindResponse;
     /// Returns how many leading blocks are in a node's memory. For routers.
     pub AskStored = 104, "stored": StoredRequest => StoredResponse;
+    /// Has a node remember a conversation that is no request of its own, with its blocks. For routers. Releases before 0.2.0
+    /// refuse it.
+    pub RememberPart = 110, "remember_part": Conversation => ();
 }
 
 /// A random number by which router and engine name a request to their node. Only they know it until the engine has
@@ -65,7 +68,7 @@ pub struct Conversation {
     pub turn_blocks: u32,
     /// Places at which earlier prompts ended or branched, in order.
     pub anchors: Vec<Anchor>,
-    /// The `end` of the request that this one continues, and makes dispensable.
+    /// The `end` of the request that this one continues, with all of its blocks.
     pub replaces: Option<u64>,
     /// How much of that request's blocks this one began with, if that says something about the model's template.
     pub outcome: Option<ReuseOutcome>,

@@ -41,8 +41,8 @@ pub use checksum::{Checksum, RunningChecksum};
 pub use contract::{Contract, ContractConflict, ContractId, PARTS_MAX, Part, PartId, Share, ShareError};
 pub use conversation::{
     Anchor, AskPrompt, AskStored, Conversation, EnginePrompt, FindConversation, FindRequest, FindResponse,
-    FollowConversations, FollowRequest, ParseTagError, PromptRequest, PromptResponse, Remember, RememberRequest,
-    RequestTag, ReuseOutcome, StoredRequest, StoredResponse,
+    FollowConversations, FollowRequest, ParseTagError, PromptRequest, PromptResponse, Remember, RememberPart,
+    RememberRequest, RequestTag, ReuseOutcome, StoredRequest, StoredResponse,
 };
 pub use hit_rule::{HitRule, ParseRuleError, Tail};
 pub use ids::{

@@ -101,7 +101,7 @@ app.kubernetes.io/component: {{ .component }}
 {{- $drives := include "weft.drives" . | fromJsonArray -}}
 {{- with .Values.node -}}
 {{- $mib := add 1888 (div (include "weft.hostMemory" $ | include "weft.mib") 208) (mul 64 (len $drives)) -}}
-{{- if $drives }}{{ $mib = add $mib (div (include "weft.mib" .disk.size) 4096) }}{{ end -}}
+{{- if $drives }}{{ $mib = add $mib (div (mul 5 (include "weft.mib" .disk.size)) 16384) }}{{ end -}}
 {{- if .object.url }}{{ $mib = add $mib (min 8192 (div (include "weft.mib" .object.size) 4096)) }}{{ end -}}
 {{- if .overhead }}{{ include "weft.mib" .overhead }}{{ else }}{{ max 2048 $mib }}{{ end -}}
 {{- end -}}

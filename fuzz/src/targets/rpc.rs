@@ -73,6 +73,7 @@ pub(super) fn check(input: (u8, &[u8])) {
         Remember::ID => both::<Remember>(bytes),
         FollowConversations::ID => both::<FollowConversations>(bytes),
         FindConversation::ID => both::<FindConversation>(bytes),
+        weft_conversations::AskCues::ID => both::<weft_conversations::AskCues>(bytes),
         AskStored::ID => both::<AskStored>(bytes),
         AskFetchSpeed::ID => both::<AskFetchSpeed>(bytes),
         CheckRails::ID => both::<CheckRails>(bytes),

@@ -51,7 +51,7 @@ impl Prompt {
             body.extend(value.map(|value| format!(",\"{name}\":{value}")));
         }
         body.push('}');
-        content::read(&Scan::parse(body.as_bytes()).ok()?, &mut content);
+        content::read(&Scan::parse(body.as_bytes()).ok()?, content::Order::SystemFirst, &mut content);
         let mut last = 0;
         let chunks = content.bytes.chunks_exact(CHUNK_BYTES).map(|chunk| {
             last = xxh3_64_with_seed(chunk, last);

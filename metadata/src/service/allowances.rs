@@ -94,23 +94,29 @@ impl Allowances {
             memory = memory.and(within(request.host)).and(request.devices);
             disk = disk.and(within(request.disk));
         }
-        let size =
-            |disk: &Census, levels: Levels| others + entries(&memory, levels.memory) + entries(disk, levels.disk);
-        let room = i128::from(self.share(FULL_PERCENT)) - size(&disk, levels(OPENINGS_UNTIL));
+        let size = |memory: &Census, disk: &Census, levels: Levels| {
+            others + entries(memory, levels.memory) + entries(disk, levels.disk)
+        };
+        let room = i128::from(self.share(FULL_PERCENT)) - size(&memory, &disk, levels(OPENINGS_UNTIL));
         let of_extras = self.share(EXTRAS_PERCENT).saturating_sub(memory.values.saturating_add(disk.values));
         let openings = self.openings_of_each(of_extras.min(u64::try_from(room).unwrap_or(0)));
+        memory.openings = self.requests.values().map(|request| request.host.openings.min(openings)).sum();
         disk.openings = self.requests.values().map(|request| request.disk.openings.min(openings)).sum();
         let first_within = |percent| {
-            let fitting = steps().find(|levels| size(&disk, *levels) <= i128::from(self.share(percent)));
+            let fitting = steps().find(|levels| size(&memory, &disk, *levels) <= i128::from(self.share(percent)));
             fitting.unwrap_or(Levels { memory: Level::MAX, disk: Level::MAX })
         };
         Allowance { least: first_within(FULL_PERCENT), most: first_within(ROOMY_PERCENT), values, openings }
     }
 
-    /// Divides the room for so many openings among the disks.
+    /// Divides the room for so many openings among the tiers. Memory needs few, and disks get what it leaves.
     fn openings_of_each(&self, room: u64) -> u64 {
         let disks = self.requests.values().filter(|request| request.disk.landmarks(Level::ALL) > 0).count() as u64;
-        (room / disks.max(1)).min(Allowance::OPENINGS_MAX)
+        let memories = || self.requests.values().map(|request| request.host.openings).filter(|openings| *openings > 0);
+        let even = room / (disks + memories().count() as u64).max(1);
+        let of_small: u64 = memories().filter(|openings| *openings < even).sum();
+        let large = disks + memories().filter(|openings| *openings >= even).count() as u64;
+        ((room - of_small) / large.max(1)).min(Allowance::OPENINGS_MAX)
     }
 
     fn share(&self, percent: u64) -> u64 {

@@ -1,8 +1,9 @@
 //! Requests that engines have announced, until both their response has ended and a router has said what they were about.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use lru::LruCache;
 use tokio::time::Instant;
 use weft_attach::BLOCKS_PER_MESSAGE_MAX;
 use weft_types::{BlockHash, Conversation, EnginePrompt, RequestTag};
@@ -13,19 +14,21 @@ pub(super) const BYTES_MAX: usize = 32 << 20;
 const ENDED_FOR: Duration = Duration::from_secs(5);
 
 /// The requests, by their tags.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Announced {
-    requests: HashMap<RequestTag, Request>,
-    /// By the order of their announcements.
-    order: BTreeMap<u64, RequestTag>,
+    requests: LruCache<RequestTag, Request>,
     ended: VecDeque<(Instant, RequestTag)>,
-    announced: u64,
     bytes: usize,
+}
+
+impl Default for Announced {
+    fn default() -> Self {
+        Self { requests: LruCache::unbounded(), ended: VecDeque::new(), bytes: 0 }
+    }
 }
 
 #[derive(Debug)]
 struct Request {
-    number: u64,
     prompt: EnginePrompt,
     response: Option<Vec<BlockHash>>,
     conversation: Option<Conversation>,
@@ -40,7 +43,7 @@ impl Request {
 
 impl Announced {
     pub(super) fn prompt(&self, tag: RequestTag) -> Option<&EnginePrompt> {
-        Some(&self.requests.get(&tag)?.prompt)
+        Some(&self.requests.peek(&tag)?.prompt)
     }
 
     /// The first announcement of a tag counts: afterwards, its client may get to know it.
@@ -48,9 +51,8 @@ impl Announced {
         while let Some((_, old)) = self.ended.pop_front_if(|(at, _)| now - *at > ENDED_FOR) {
             self.take(old);
         }
-        if !self.requests.contains_key(&tag) {
-            self.announced += 1;
-            self.put(tag, Request { number: self.announced, prompt, response: None, conversation: None });
+        if !self.requests.contains(&tag) {
+            self.put(tag, Request { prompt, response: None, conversation: None });
         }
     }
 
@@ -76,8 +78,7 @@ impl Announced {
     }
 
     fn take(&mut self, tag: RequestTag) -> Option<Request> {
-        let request = self.requests.remove(&tag)?;
-        self.order.remove(&request.number);
+        let request = self.requests.pop(&tag)?;
         self.bytes -= request.bytes();
         Some(request)
     }
@@ -89,11 +90,9 @@ impl Announced {
             return Some(Conversation { blocks, ..conversation });
         }
         self.bytes += request.bytes();
-        self.order.insert(request.number, tag);
-        self.requests.insert(tag, request);
+        self.requests.put(tag, request);
         while self.bytes > BYTES_MAX {
-            let (_, oldest) = self.order.first_key_value()?;
-            self.take(*oldest);
+            self.bytes -= self.requests.pop_lru()?.1.bytes();
         }
         None
     }

@@ -1,107 +1,104 @@
-//! The last request of each conversation that this node's engines have answered, in the order of their ends.
+//! The conversations that this node's engines have answered. Those whose blocks are gone make room first.
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use weft_types::{Conversation, FindRequest};
+use weft_conversations::{Change, NodeNumber, Record, Snapshot, Table};
+use weft_types::{BlockHash, Conversation, FindRequest};
 
-/// Most memory: for some 80 million tokens, ten times what a TiB holds of a small model. Then the oldest are dropped.
-pub(super) const BYTES_MAX: usize = 64 << 20;
+/// Most conversations that are passed over for each new one, because their blocks are still here.
+const RENEWALS_MAX: usize = 8;
 
-/// The conversations, by ascending numbers.
-#[derive(Debug, Default)]
+/// Most memory of changes that wait for the file: those of ten million new tokens. Beyond that, it is written anew.
+const UNSAVED_BYTES_MAX: usize = 8 << 20;
+
+/// The table, and what its file lacks.
+#[derive(Debug)]
 pub(super) struct Log {
-    entries: BTreeMap<u64, Arc<Conversation>>,
-    /// Number of each conversation, by its id.
-    numbers: HashMap<u64, u64>,
-    next: u64,
-    bytes: usize,
+    pub(super) table: Table,
+    bytes_max: usize,
+    unsaved: Vec<Change>,
+    unsaved_bytes: usize,
+}
+
+/// What has to be written.
+pub(super) enum Unsaved {
+    Changes(Vec<Change>),
+    All(Snapshot),
 }
 
 impl Log {
-    pub(super) fn add(&mut self, conversation: Conversation) {
-        for end in conversation.replaces.into_iter().chain([conversation.end]) {
-            self.remove(Conversation::id_of(conversation.key, end));
+    /// Goes on from a table that was saved.
+    pub(super) fn new(table: Table, bytes_max: usize) -> Self {
+        Self { table, bytes_max, unsaved: Vec::new(), unsaved_bytes: 0 }
+    }
+
+    /// Adds a conversation. Returns how many had to make room although the node `has` their blocks.
+    pub(super) fn add(&mut self, conversation: Conversation, has: impl Fn(&BlockHash) -> bool) -> u64 {
+        let mut changes = Vec::new();
+        self.table.add(conversation, NodeNumber::default(), |change| changes.push(change));
+        let mut renewals = 0..RENEWALS_MAX;
+        let mut dropped_early = 0;
+        while self.table.bytes() > self.bytes_max
+            && let Some((id, own_block)) = self.table.oldest()
+        {
+            let is_cached = own_block.is_some_and(|block| has(&block));
+            let stays = is_cached && renewals.next().is_some();
+            dropped_early += u64::from(is_cached && !stays);
+            let change = if stays { Change::Renewed(id) } else { Change::Removed(id) };
+            self.table.apply(change.clone());
+            changes.push(change);
         }
-        self.bytes += conversation.memory();
-        self.numbers.insert(conversation.id(), self.next);
-        self.entries.insert(self.next, Arc::new(conversation));
-        self.next += 1;
-        while let Some((_, oldest)) = self.entries.first_key_value().filter(|_| self.bytes > BYTES_MAX) {
-            self.remove(oldest.id());
+        self.unsaved_bytes += changes.iter().map(Change::bytes).sum::<usize>();
+        if self.unsaved_bytes <= UNSAVED_BYTES_MAX {
+            self.unsaved.extend(changes);
         }
+        dropped_early
     }
 
-    /// The first conversation with this number or a later one.
-    pub(super) fn from(&self, number: u64) -> Option<(u64, Arc<Conversation>)> {
-        self.entries.range(number..).next().map(|(number, conversation)| (*number, Arc::clone(conversation)))
+    /// The conversation with this content, or else the last of those that have about the most of it.
+    pub(super) fn most_like(&self, FindRequest { key, end, chunks }: &FindRequest) -> Option<Arc<Record>> {
+        self.table.get(Conversation::id_of(*key, *end)).or_else(|| self.table.most_alike(*key, chunks)).cloned()
     }
 
-    /// The number from which on conversations take at most so much memory.
-    pub(super) fn first_within(&self, bytes: u64) -> u64 {
-        let mut sum = 0;
-        let beyond = self.entries.iter().rev().find(|(_, conversation)| {
-            sum += conversation.memory() as u64;
-            sum > bytes
-        });
-        beyond.map_or(0, |(number, _)| number + 1)
-    }
-
-    /// The conversation with this content, or else the last of those that have the most of it.
-    pub(super) fn most_like(&self, content: &FindRequest) -> Option<Arc<Conversation>> {
-        let likeness = |one: &Conversation| (one.end == content.end, one.common_chunks(&content.chunks));
-        let best = self.entries.values().filter(|one| one.key == content.key).max_by_key(|one| likeness(one));
-        best.filter(|one| likeness(one) > (false, 0)).cloned()
-    }
-
-    fn remove(&mut self, id: u64) {
-        if let Some(conversation) = self.numbers.remove(&id).and_then(|number| self.entries.remove(&number)) {
-            self.bytes -= conversation.memory();
+    /// What the file lacks, if anything has changed. `wants_all`: it is to be written anew.
+    pub(super) fn take_unsaved(&mut self, wants_all: bool) -> Option<Unsaved> {
+        let changes = std::mem::take(&mut self.unsaved);
+        match std::mem::take(&mut self.unsaved_bytes) {
+            0 => None,
+            ..=UNSAVED_BYTES_MAX if !wants_all => Some(Unsaved::Changes(changes)),
+            _ => Some(Unsaved::All(self.table.snapshot())),
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn conversation(end: u64, chunks: &[u64], replaces: Option<u64>) -> Conversation {
-        Conversation { end, chunks: chunks.to_vec(), replaces, ..Conversation::default() }
-    }
-
-    fn ends(log: &Log, first: u64) -> Vec<u64> {
-        std::iter::successors(log.from(first), |(number, _)| log.from(number + 1)).map(|(_, one)| one.end).collect()
+    pub(in crate::conversations) fn conversation(number: u8) -> Conversation {
+        let blocks = vec![BlockHash::from_bytes([number; 32]); 20];
+        Conversation { end: number.into(), chunks: vec![number.into(); 20], blocks, ..Conversation::default() }
     }
 
     #[test]
-    fn a_turn_replaces_the_one_before_and_a_router_gets_the_last() {
-        let mut log = Log::default();
-        for (end, replaces) in [(1, None), (2, None), (3, Some(1)), (2, None)] {
-            log.add(conversation(end, &[], replaces));
+    fn a_conversation_stays_as_long_as_its_blocks_if_others_can_make_room() {
+        let mut log = Log::new(Table::default(), 30_000);
+        let pinned = conversation(0).blocks[0];
+        for number in 0..200 {
+            assert_eq!(log.add(conversation(number), |block| *block == pinned), 0);
         }
-        assert_eq!(ends(&log, log.first_within(u64::MAX)), [3, 2]);
-        assert_eq!(ends(&log, log.first_within(Conversation::default().memory() as u64)), [2]);
+        assert_eq!([0, 1, 199].map(|id| log.table.get(id).is_some()), [true, false, true]);
+        assert_eq!(log.add(conversation(200), |_| true), 1);
+        assert!(log.table.bytes() <= 30_000);
     }
 
     #[test]
-    fn the_oldest_make_room() {
-        let mut log = Log::default();
-        let chunks = vec![0; Conversation::CHUNKS_MAX];
-        for end in 0..200 {
-            log.add(conversation(end, &chunks, None));
+    fn changes_that_nobody_saves_are_dropped_for_a_snapshot() {
+        let mut log = Log::new(Table::default(), 30_000);
+        for number in (0..200).cycle().take(10_000) {
+            log.add(conversation(number), |_| false);
         }
-        let left = ends(&log, 0);
-        assert!(log.bytes <= BYTES_MAX && left.len() > 100 && left.last() == Some(&199));
-    }
-
-    #[test]
-    fn an_operator_finds_the_conversation_that_is_most_alike() {
-        let mut log = Log::default();
-        log.add(conversation(1, &[7, 8], None));
-        log.add(conversation(2, &[7, 8, 9], None));
-        let found =
-            |key, end, chunks: &[u64]| Some(log.most_like(&FindRequest { key, end, chunks: chunks.to_vec() })?.end);
-        assert_eq!([found(0, 1, &[7, 8]), found(0, 5, &[7, 8, 9, 1])], [Some(1), Some(2)]);
-        assert_eq!([found(0, 5, &[6]), found(4, 1, &[7, 8])], [None, None]);
+        assert!(log.unsaved.iter().map(Change::bytes).sum::<usize>() <= UNSAVED_BYTES_MAX);
+        assert!(matches!(log.take_unsaved(false), Some(Unsaved::All(_))) && log.take_unsaved(true).is_none());
     }
 }

@@ -11,6 +11,7 @@ use weft_types::Incarnation;
 
 use super::Basis;
 use super::fabrics::{self, Fabrics};
+use super::indexes::Indexes;
 use super::operators::Answering;
 use super::told::Told;
 use crate::attached_engines::AttachedEngines;
@@ -46,9 +47,23 @@ pub(super) struct Clustered {
 
 impl Clustered {
     /// Joins the cluster: follows metadata, and reports what the node holds.
-    pub(super) fn join(basis: &Basis<'_>, tiers: &Tiers, fabric: &Fabrics, incarnation: Incarnation) -> Self {
+    pub(super) fn join(
+        basis: &Basis<'_>,
+        tiers: &Tiers,
+        fabric: &Fabrics,
+        incarnation: Incarnation,
+        indexes: Indexes,
+    ) -> Self {
         let Basis { config, keys, telemetry, metrics, changed, tasks, .. } = *basis;
         let name = &config.name;
+        let conversations = Conversations::open(
+            &config.state_dir,
+            keys.cloned(),
+            indexes.conversations,
+            tiers.clone(),
+            &telemetry.registry,
+            tasks,
+        );
         let node = fabrics::node_spec(config, incarnation, fabric);
         let members = config.metadata.clone();
         members.log_unknown();
@@ -62,10 +77,9 @@ impl Clustered {
         }
         tasks.spawn(accounts.clone().keep_revoked(fabric.credentials.clone()));
         tasks.spawn(accounts.clone().check_fabric_address(metadata.clone()));
-        let openings = config.disk.as_ref().map(|disk| Openings::open(&config.state_dir, disk.size));
-        if let Some(openings) = &openings {
-            tasks.tracker.spawn(Arc::clone(openings).keep_saved(tasks.stop.clone()));
-        }
+        let openings =
+            Openings::open(&config.state_dir, config.host_memory, config.disk.as_ref().map(|disk| disk.size));
+        tasks.tracker.spawn(Arc::clone(&openings).keep_saved(tasks.stop.clone()));
         let reporter = Reporter::spawn(
             metadata.clone(),
             node,
@@ -81,7 +95,7 @@ impl Clustered {
             reporter,
             drainer: Arc::new(drainer),
             accounts,
-            conversations: Arc::default(),
+            conversations: Arc::new(conversations),
             directory: Arc::new(MetadataDirectory::new(metadata.clone(), fabric.control.clone(), name.clone())),
             others: Arc::new(OtherNodes::new(name.clone(), metadata, fabric.control.clone())),
             control: fabric.control.clone(),

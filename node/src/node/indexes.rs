@@ -26,6 +26,9 @@ const BASE_BYTES: u64 = 256 << 20;
 /// Most memory that the index of a bucket gets by default, since every node has one: 8 GiB, for 200 million blocks.
 const OBJECT_BYTES_MAX: u64 = 8 << 30;
 
+/// Bytes of disk for each byte of conversations: they take 64 for a block, which has about 1 MiB there.
+const DISK_PER_CONVERSATION_BYTE: u64 = 16 << 10;
+
 /// Least memory of an index: 1 MiB, for 16,384 blocks.
 pub(super) const BYTES_MIN: u64 = 1 << 20;
 
@@ -34,6 +37,8 @@ pub(super) const BYTES_MIN: u64 = 1 << 20;
 pub(super) struct Indexes {
     pub(super) disk: u64,
     pub(super) object: u64,
+    /// For the conversations that lead to the disk's blocks. They only get what both indexes leave.
+    pub(super) conversations: u64,
 }
 
 impl Indexes {
@@ -49,7 +54,8 @@ impl Indexes {
             let base = (size.bytes() / SMALLEST_BLOCK * INDEXED_BYTES).min(BASE_BYTES);
             base.max(size.bytes() / SMALL_BLOCK * INDEXED_BYTES)
         };
-        Self::of(config, small, |size| small(size).min(OBJECT_BYTES_MAX))
+        let conversations = config.disk.as_ref().map_or(0, |disk| disk.size.bytes() / DISK_PER_CONVERSATION_BYTE);
+        Self { conversations, ..Self::of(config, small, |size| small(size).min(OBJECT_BYTES_MAX)) }
     }
 
     /// If so many bytes are left beyond [`Indexes::least`]. Both get the same fraction of what they lack.
@@ -58,13 +64,13 @@ impl Indexes {
         let wanted = Self::wanted(config);
         let lacking = wanted.disk + wanted.object - least.disk - least.object;
         if spare >= lacking {
-            return wanted;
+            return Self { conversations: wanted.conversations.min(spare - lacking), ..wanted };
         }
         let part = |least: u64, wanted: u64| {
             let more = u128::from(wanted - least) * u128::from(spare) / u128::from(lacking);
             least + u64::try_from(more).unwrap_or(0)
         };
-        Self { disk: part(least.disk, wanted.disk), object: part(least.object, wanted.object) }
+        Self { disk: part(least.disk, wanted.disk), object: part(least.object, wanted.object), ..least }
     }
 
     /// What is configured, or else what these functions give a tier of its size.
@@ -73,6 +79,7 @@ impl Indexes {
         Self {
             disk: config.disk.as_ref().map_or(0, |tier| or(tier.index_memory, disk(tier.size))),
             object: config.object.as_ref().map_or(0, |tier| or(tier.index_memory, object(tier.size))),
+            conversations: 0,
         }
     }
 }
@@ -101,6 +108,8 @@ mod tests {
         assert_eq!(mib(&config, 1 << 20), [8192, 8192]);
         assert_eq!(mib(&config, 0), [1024, 256]);
         assert_eq!(mib(&config, (7168 + 7936) / 2), [1024 + 3584, 256 + 3968]);
+        let conversations = |spare: u64| Indexes::within(&config, spare << 20).conversations >> 20;
+        assert_eq!([100, 7168 + 7936 + 5, 1 << 20].map(conversations), [0, 5, 2048]);
         config.disk.as_mut().unwrap().index_memory = Some(ByteSize::from_mib(100));
         assert_eq!([mib(&config, 0), mib(&config, 1000)], [[100, 256], [100, 1256]]);
     }

@@ -153,10 +153,9 @@ fn beside(config: &Config, indexes: Indexes) -> Vec<(&'static str, ByteSize)> {
         ("itself", Some(OWN_BYTES + (config.host_memory.bytes() / HOST_INDEX_SHARE).max(HOST_INDEX_BYTES_MIN))),
         (
             "for disk",
-            config
-                .disk
-                .as_ref()
-                .map(|disk| disk::memory(disk) + Openings::memory(disk.size) + indexes.disk + for_peers),
+            config.disk.as_ref().map(|disk| {
+                disk::memory(disk) + Openings::memory(disk.size) + indexes.disk + indexes.conversations + for_peers
+            }),
         ),
         ("for object", config.object.as_ref().map(|object| object::memory(object) + indexes.object)),
         ("for resp", config.resp.as_ref().map(resp::memory)),

@@ -44,21 +44,42 @@ pub(super) struct DiskContents {
     of_values: Mutex<Vec<Checksum>>,
 }
 
-impl Contents for Arenas {
+/// Host memory.
+pub(super) struct HostContents {
+    pub(super) arenas: Arc<Arenas>,
+    pub(super) openings: Arc<Openings>,
+}
+
+impl HostContents {
+    fn classify(&self, changes: Vec<TierChange>, with_extras: bool) -> Vec<Changed> {
+        let of_values = if with_extras { value_arenas(&self.arenas) } else { Vec::new() };
+        classify(changes, |block| match of_values.iter().any(|arena| arena.tier().contains(block)) {
+            true => Some(Extra::Value),
+            false => (with_extras && self.openings.contains(block)).then_some(Extra::Opening),
+        })
+    }
+}
+
+impl Contents for HostContents {
     fn take_changes(&self, with_extras: bool) -> Option<Vec<Changed>> {
-        Some(in_arenas(self, self.changes(|_| {})?, with_extras))
+        Some(self.classify(self.arenas.changes(|_| {})?, with_extras))
     }
 
     fn cut(&self, with_extras: bool, each: &mut dyn FnMut(IndexKey)) -> Option<Vec<Changed>> {
         // Takes a few nanoseconds per slot, during which the arena is locked.
-        let changes = self.changes(|tier| tier.listed().for_each(|block| each(block.index_key())))?;
-        Some(in_arenas(self, changes, with_extras))
+        let changes = self.arenas.changes(|tier| tier.listed().for_each(|block| each(block.index_key())))?;
+        Some(self.classify(changes, with_extras))
     }
 
     fn extras(&self, each: &mut dyn FnMut(IndexKey, Extra)) {
-        for arena in value_arenas(self) {
-            for block in arena.tier().blocks() {
-                each(block.index_key(), Extra::Value);
+        for arena in self.arenas.all() {
+            let is_of_values = weft_values::is_of_values(arena.contract());
+            for block in arena.tier().listed() {
+                if is_of_values {
+                    each(block.index_key(), Extra::Value);
+                } else if self.openings.contains(&block) {
+                    each(block.index_key(), Extra::Opening);
+                }
             }
         }
     }
@@ -136,11 +157,6 @@ impl Contents for Mutex<DeviceHeld> {
 
 fn value_arenas(arenas: &Arenas) -> Vec<Arc<Arena>> {
     arenas.all().into_iter().filter(|arena| weft_values::is_of_values(arena.contract())).collect()
-}
-
-fn in_arenas(arenas: &Arenas, changes: Vec<TierChange>, with_extras: bool) -> Vec<Changed> {
-    let of_values = if with_extras { value_arenas(arenas) } else { Vec::new() };
-    classify(changes, |block| of_values.iter().any(|arena| arena.tier().contains(block)).then_some(Extra::Value))
 }
 
 fn classify(changes: Vec<TierChange>, extra: impl Fn(&BlockHash) -> Option<Extra>) -> Vec<Changed> {

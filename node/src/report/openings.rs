@@ -1,18 +1,18 @@
 //! The newest *openings* of this node: for each prompt, the first block that its engine found nowhere, and so computed.
 //!
-//! Whatever reuses the new part of a prompt passes its opening. So a sampled disk lists it, and is found even if that part
+//! Whatever reuses the new part of a prompt passes its opening. So a sampled tier lists it, and is found even if that part
 //! is too short to have a landmark.
 //!
 //! The disk tier does not know where in a prompt a block is, so openings are kept in a file of the state directory: their
 //! [names](BlockHash::name), the oldest first, in 8 little-endian bytes each. They are only hints, and any bytes are valid.
 
-use std::collections::{HashSet, VecDeque};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -21,10 +21,10 @@ use weft_metadata_client::Allowance;
 use weft_service::files::replace;
 use weft_types::{BlockHash, ByteSize};
 
-/// Bytes of disk for each opening that is kept: 32 MiB, what a prompt of 1,000 new tokens takes in blocks of 2 MiB.
-const DISK_BYTES_EACH: u64 = 32 << 20;
+/// Bytes of a tier for each opening that is kept: 32 MiB, what a prompt of 1,000 new tokens takes in blocks of 2 MiB.
+const TIER_BYTES_EACH: u64 = 32 << 20;
 
-/// Openings that are kept for a disk of any size.
+/// Openings that are kept for tiers of any size.
 const KEPT_MIN: u64 = 1024;
 
 /// Most memory that an opening takes, here and where it is listed, in bytes.
@@ -41,10 +41,9 @@ pub(crate) struct Openings {
 }
 
 /// A bounded set that forgets its oldest names.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Names {
-    by_age: VecDeque<u64>,
-    all: HashSet<u64>,
+    all: LruCache<u64, ()>,
     max: usize,
     is_unsaved: bool,
 }
@@ -56,7 +55,8 @@ impl Openings {
     }
 
     /// Reads the file, if there is one.
-    pub(crate) fn open(state_dir: &Path, disk: ByteSize) -> Arc<Self> {
+    pub(crate) fn open(state_dir: &Path, memory: ByteSize, disk: Option<ByteSize>) -> Arc<Self> {
+        let tiers = ByteSize::from_bytes(memory.bytes() + disk.map_or(0, ByteSize::bytes));
         let file = state_dir.join("openings");
         let mut bytes = Vec::new();
         let read = File::open(&file).and_then(|file| file.take(8 * Allowance::OPENINGS_MAX).read_to_end(&mut bytes));
@@ -64,16 +64,25 @@ impl Openings {
             tracing::warn!(file = %file.display(), %error,
                 "cannot read where prompts on disk begin: if the directory lists a sample, peers miss some short ones");
         }
-        let mut names = Names { max: usize::try_from(kept(disk)).unwrap_or(usize::MAX), ..Names::default() };
+        let mut names = Names {
+            max: usize::try_from(kept(tiers)).unwrap_or(usize::MAX),
+            all: LruCache::unbounded(),
+            is_unsaved: false,
+        };
         bytes.as_chunks().0.iter().for_each(|name| names.insert(u64::from_le_bytes(*name)));
         names.is_unsaved = false;
         Arc::new(Self { file, names: Mutex::new(names) })
     }
 
-    /// Notes that an engine has asked for a prompt, and got so many of its blocks. A single block is no prompt.
+    /// Notes that an engine has asked for a prompt, and got so many of its blocks. A single block is no prompt. The openings
+    /// that it has passed stay, as their blocks do.
     pub(crate) fn note(&self, prompt: &[BlockHash], found: usize) {
+        let mut names = self.names.lock();
+        for block in prompt.iter().take(found) {
+            names.all.promote(&block.name());
+        }
         if let Some(opening) = prompt.get(found).filter(|_| prompt.len() > 1) {
-            self.names.lock().insert(opening.name());
+            names.insert(opening.name());
         }
     }
 
@@ -104,7 +113,7 @@ impl Openings {
         if !std::mem::take(&mut names.is_unsaved) {
             return Ok(());
         }
-        let bytes: Vec<[u8; 8]> = names.by_age.iter().map(|name| name.to_le_bytes()).collect();
+        let bytes: Vec<[u8; 8]> = names.all.iter().rev().map(|(name, ())| name.to_le_bytes()).collect();
         drop(names);
         replace(&self.file, bytes.as_flattened(), 0o600).inspect_err(|_| self.names.lock().is_unsaved = true)
     }
@@ -112,22 +121,17 @@ impl Openings {
 
 impl Names {
     fn insert(&mut self, name: u64) {
-        if !self.all.insert(name) {
-            return;
+        self.all.put(name, ());
+        if self.all.len() > self.max {
+            self.all.pop_lru();
         }
-        if self.by_age.len() == self.max
-            && let Some(oldest) = self.by_age.pop_front()
-        {
-            self.all.remove(&oldest);
-        }
-        self.by_age.push_back(name);
         self.is_unsaved = true;
     }
 }
 
-/// Number of openings that are kept for such a disk.
-fn kept(disk: ByteSize) -> u64 {
-    (disk.bytes() / DISK_BYTES_EACH).clamp(KEPT_MIN, Allowance::OPENINGS_MAX)
+/// Number of openings that are kept for tiers of this size.
+fn kept(tiers: ByteSize) -> u64 {
+    (tiers.bytes() / TIER_BYTES_EACH).clamp(KEPT_MIN, Allowance::OPENINGS_MAX)
 }
 
 #[cfg(test)]
@@ -142,7 +146,7 @@ mod tests {
     #[test]
     fn the_newest_openings_outlive_the_node_and_a_file_that_was_cut_keeps_the_whole_ones() {
         let folder = tempfile::tempdir().unwrap();
-        let open = |gib: u64| Openings::open(folder.path(), ByteSize::from_mib(gib << 10));
+        let open = |gib: u64| Openings::open(folder.path(), ByteSize::from_mib(gib << 10), None);
         let blocks = prefix(3_000);
         let openings = open(64);
         for found in 0..=blocks.len() {

@@ -18,6 +18,7 @@ use weft_types::{BlockHash, Contract, EndpointId, EndpointSpec, HolderKey, Model
 use super::Openings;
 use super::allowance::{Sampling, keep_asking};
 use super::comparison::{Compared, compare};
+use super::contents::HostContents;
 use super::device::DeviceHeld;
 use super::holders::{DiskSide, Endpoint, Holder, Holders};
 use super::keep_alive::keep_alive;
@@ -83,14 +84,14 @@ pub(crate) struct ReporterHandle {
     commands: mpsc::Sender<Command>,
     changed: Arc<Notify>,
     pub(crate) gather: Arc<Gather>,
-    openings: Option<Arc<Openings>>,
+    openings: Arc<Openings>,
 }
 
 /// What the reporter reports.
 pub(crate) struct Sources {
     pub(crate) tiers: Tiers,
     /// `None` without a disk tier.
-    pub(crate) openings: Option<Arc<Openings>>,
+    pub(crate) openings: Arc<Openings>,
     /// Notified whenever there is something to report.
     pub(crate) changed: Arc<Notify>,
 }
@@ -172,9 +173,7 @@ impl ReporterHandle {
 
     /// Notes that an engine has asked for a prompt, and got so many of its blocks.
     pub(crate) fn note_load(&self, prompt: &[BlockHash], found: usize) {
-        if let Some(openings) = &self.openings {
-            openings.note(prompt, found);
-        }
+        self.openings.note(prompt, found);
     }
 
     /// Leaves the roster, and stops the reporter.
@@ -213,8 +212,8 @@ impl Reporter {
         let (counts, counted) = watch::channel(None);
         let (answers, allowances) = watch::channel(None);
         tasks.spawn(keep_asking(metadata.clone(), counted, answers));
-        let disk = tiers.disk.zip(openings.clone());
-        let disk = disk.map(|(disk, openings)| DiskSide::new(disk, Arc::clone(&tiers.arenas), openings));
+        let disk = tiers.disk.map(|disk| DiskSide::new(disk, Arc::clone(&tiers.arenas), Arc::clone(&openings)));
+        let host = Arc::new(HostContents { arenas: Arc::clone(&tiers.arenas), openings: Arc::clone(&openings) });
         let reporter = Self {
             metadata,
             node,
@@ -223,7 +222,7 @@ impl Reporter {
             pace: Pace::new(terms.anti_entropy, Instant::now(), rand::random()),
             lease,
             arenas: Arc::clone(&tiers.arenas),
-            holders: Holders { host: Holder::new(Tier::Host, tiers.arenas), disk, endpoints: BTreeMap::new() },
+            holders: Holders { host: Holder::new(Tier::Host, host), disk, endpoints: BTreeMap::new() },
             sampling: Sampling::default(),
             counts,
             allowances,

@@ -113,6 +113,23 @@ impl AtRestKeys {
         self.secret(owner).is_some_and(|secret| secret != Some(self.others))
     }
 
+    /// Encrypts something other than a block, under the master key alone.
+    #[must_use]
+    pub fn seal(&self, mut data: Vec<u8>) -> Vec<u8> {
+        let salt = random();
+        let RecordKey { key, .. } = self.derive(Owner::NOBODY, None, &salt);
+        key.seal_in_place_append_tag(fixed_nonce(), Aad::empty(), &mut data).expect("it is shorter than 64 GiB");
+        data.extend(salt);
+        data
+    }
+
+    /// Undoes [`AtRestKeys::seal`] in place; `None`: the data is damaged, or has another key.
+    pub fn unseal<'a>(&self, sealed: &'a mut [u8]) -> Option<&'a [u8]> {
+        let (data, salt) = sealed.split_last_chunk_mut()?;
+        let RecordKey { key, .. } = self.derive(Owner::NOBODY, None, salt);
+        Some(key.open_in_place(fixed_nonce(), Aad::empty(), data).ok()?)
+    }
+
     fn secret(&self, owner: Owner) -> Option<Option<AtRestSecret>> {
         match &*self.owners.read() {
             _ if owner == Owner::NOBODY => Some(None),

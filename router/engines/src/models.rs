@@ -416,12 +416,26 @@ impl Building<'_> {
     /// Adds the models that an engine serves in addition to its contracts.
     fn engine(&mut self, engine: &Engine) {
         let key = engine.key();
+        let base = self.with_connector(engine);
         for card in engine.cards() {
+            // An adapter has other blocks than its base model, and only a connector can tell them.
+            let (served, key) = match card.parent {
+                Some(_) => base.clone().unwrap_or_else(|| (Served::plain(engine), None)),
+                None => (Served::plain(engine), key.clone()),
+            };
             let model = self.model(&card.id);
             model.card.merge(&card);
-            // An adapter has other blocks than its base model.
-            model.serve(Served::plain(engine), key.clone().filter(|_| card.parent.is_none()));
+            model.serve(served, key);
         }
+    }
+
+    /// How the engine that was added last serves its base model, if it has a connector.
+    fn with_connector(&self, engine: &Engine) -> Option<(Served, Option<ModelKey>)> {
+        self.models.values().find_map(|model| {
+            let served =
+                model.served.last().filter(|it| it.endpoint.id == engine.endpoint.id && it.contract.is_some())?;
+            Some((served.clone(), Some(model.keys[served.key?].clone())))
+        })
     }
 
     fn model(&mut self, name: &str) -> &mut Model {
@@ -432,7 +446,7 @@ impl Building<'_> {
         let finished = |(name, mut model): (String, Model)| {
             let is_mismatched = self.mismatched.contains(&name);
             model.served.sort_by_cached_key(|served| served.endpoint.id.clone());
-            let files = files(self.tokenizers, &name, model.keys.first());
+            let files = files(self.tokenizers, &name, model.keys.first().filter(|_| model.card.parent.is_none()));
             model.files = files.and_then(|files| files.clone().ok()).filter(|_| !is_mismatched);
             let is_unusable = files.is_some() && model.files.is_none() && !model.keys.is_empty();
             if (model.lacks_tokenizer() || is_unusable) && !matches!(files, Some(&Err(LOADING))) {

@@ -1,23 +1,25 @@
-//! Reads what a conversation says, whatever its API and however its JSON is spelt: its tools, its system prompt and its
-//! messages, in this order.
+//! Reads what a conversation says, whatever its API and however its JSON is spelt: its settings, its tools and system
+//! prompt in either [`Order`], its documents, and its messages.
 //!
 //! | | |
 //! |---|---|
 //! | the same | a string and one block of text; escapes and letters; members in any order; a tool, its call or its result in any of the APIs |
 //! | left out | marks for caches, ids of calls, and the billing line of Claude Code, which engines drop |
 //! | counts only by its length | reasoning: clients and templates drop that of earlier turns |
-//! | counts by a digest | tools, arguments of calls, files, and parts of unknown types |
+//! | counts by a digest | settings, tools, documents, arguments of calls, files, and parts of unknown types |
 //!
 //! Nothing is refused here. Where a member is malformed, the rest of it counts as text.
 
 mod digest;
 mod files;
+mod head;
 mod item;
 mod outline;
 
 use std::borrow::Cow;
 
 pub use self::digest::Digest;
+pub use self::head::Head;
 use self::item::{Item, Kind};
 pub use self::outline::{MessageEnd, Outline};
 use crate::scan::Scan;
@@ -46,6 +48,16 @@ pub enum Role {
     Tool,
 }
 
+/// What a model's template prints first.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Order {
+    /// The system prompt, as Qwen3's does.
+    #[default]
+    SystemFirst,
+    /// The tools.
+    ToolsFirst,
+}
+
 /// A client's mark on the content so far, with its value in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CacheMark<'a> {
@@ -67,6 +79,14 @@ pub trait Visitor {
     fn text(&mut self, text: &[u8]);
     /// Something that is not text.
     fn digest(&mut self, digest: Digest);
+    /// Something that all of the prompt depends on.
+    fn setting(&mut self, digest: Digest) {
+        self.digest(digest);
+    }
+    /// The declaration of a tool.
+    fn tool(&mut self, digest: Digest) {
+        self.digest(digest);
+    }
     /// Reasoning of so many bytes.
     fn reasoning(&mut self, _bytes: usize) {}
     /// The client has marked the content so far.
@@ -76,12 +96,20 @@ pub trait Visitor {
 }
 
 /// Passes the content of a request to a visitor.
-pub fn read(scan: &Scan<'_>, visitor: &mut impl Visitor) {
+pub fn read(scan: &Scan<'_>, order: Order, visitor: &mut impl Visitor) {
     let [tools, system, messages] = scan.prompt();
-    let mut reader = Reader { visitor, role: None };
-    reader.member(tools, |reader, walk| walk.array(|walk| reader.tool(walk)).map(drop));
+    for setting in scan.settings.into_iter().chain([scan.previous_response]).filter(|setting| !setting.is_empty()) {
+        visitor.setting(Digest { bytes: 0, ..Digest::of_json(&mut Walk::new(setting, 0)).unwrap_or_default() });
+    }
+    // Where there are no messages, as for `/rerank`, documents are no part of a conversation.
+    let documents = if messages.is_empty() { &[] } else { scan.documents };
+    let mut reader = Reader { visitor, role: None, tools, documents };
+    if order == Order::ToolsFirst {
+        reader.tools();
+    }
     reader.member(system, |reader, walk| reader.content(walk, Role::System, 1));
     reader.member(messages, |reader, walk| reader.content(walk, Role::User, 0));
+    reader.tools();
     reader.visitor.end();
 }
 
@@ -89,6 +117,9 @@ struct Reader<'v, V> {
     visitor: &'v mut V,
     /// Role of what was said last.
     role: Option<Role>,
+    /// Members that have yet to be read.
+    tools: &'v [u8],
+    documents: &'v [u8],
 }
 
 impl<V: Visitor> Reader<'_, V> {
@@ -100,9 +131,21 @@ impl<V: Visitor> Reader<'_, V> {
         }
     }
 
+    fn tools(&mut self) {
+        let tools = std::mem::take(&mut self.tools);
+        self.member(tools, |reader, walk| walk.array(|walk| reader.tool(walk)).map(drop));
+    }
+
+    fn documents(&mut self) {
+        let documents = std::mem::take(&mut self.documents);
+        self.member(documents, |reader, walk| {
+            walk.array(|walk| Digest::of_json(walk).map(|digest| reader.digest(digest, Role::System))).map(drop)
+        });
+    }
+
     fn tool(&mut self, walk: &mut Walk<'_>) -> Step<()> {
         let mut mark = None;
-        self.visitor.digest(Digest::of_tool(walk, &mut mark)?);
+        self.visitor.tool(Digest::of_tool(walk, &mut mark)?);
         if let Some(value) = mark {
             self.visitor.mark(CacheMark::Control(value));
         }
@@ -192,6 +235,10 @@ impl<V: Visitor> Reader<'_, V> {
 
     /// One API has several messages in a row where another has one with several parts.
     fn speak_as(&mut self, role: Role) {
+        if role != Role::System && !(self.tools.is_empty() && self.documents.is_empty()) {
+            self.tools();
+            self.documents();
+        }
         if self.role.replace(role) != Some(role) {
             self.visitor.role(role);
         }

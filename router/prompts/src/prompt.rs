@@ -31,7 +31,7 @@ use self::readers::Readers;
 pub use self::surface::Surface;
 use crate::caller::Caller;
 use crate::content::{BYTES_A_TOKEN, Outline};
-use crate::conversations::Recalled;
+use crate::conversations::Recollection;
 use crate::fingerprints::Fingerprints;
 use crate::history::{self, History};
 use crate::prefetch_hints::Hint;
@@ -62,9 +62,11 @@ pub struct Prompt {
     /// Its blocks under each of [`Model::keys`], as far as they are known.
     under: Vec<Option<UnderKey>>,
     /// The earlier request that it has the most in common with, under each key; empty if engines are not asked.
-    recalled: Vec<Option<Recalled>>,
+    recalled: Vec<Recollection>,
     /// The beginning whose blocks are an engine's, in the history's measure and in tokens.
     known: (u32, u32),
+    /// Those of its `tokens` that are not in the body, since it continues a stored response.
+    pub stored_tokens: u32,
     /// Salt of its blocks, if that is not the caller's own: the prompt begins with a public prefix.
     pub salt: Option<String>,
     /// The whole prompt, if the index has a use for it.
@@ -100,17 +102,18 @@ impl Prompt {
 
     /// A prompt that was tokenised, with how much of it is cached where, as far as the caller may use it.
     fn by_tokens(seed: u64, tokens: &[u32], model: &Model, caller: &Caller, residency: &dyn Residency) -> Self {
+        // The hashes of an adapter's blocks also depend on its weights, which only engines know.
+        let keys = if model.adapter().is_some() { &[] } else { &model.keys[..] };
         // An engine gets one salt, whatever its model key: what is public under one key is so under all.
-        let salt = model.keys.iter().find_map(|key| caller.salt_with_public(key, tokens));
-        let under = model
-            .keys
+        let salt = keys.iter().find_map(|key| caller.salt_with_public(key, tokens));
+        let under = keys
             .iter()
             .map(|key| UnderKey::new(&key.with_salt(salt.as_deref().unwrap_or(caller.salt())), tokens, residency));
         let under = under.map(Some).collect();
         let fingerprints = Fingerprints::of_tokens(seed, tokens);
         let stores = |served: &Served| served.node.is_some() && served.endpoint.prefill_role == PrefillRole::ForOthers;
         let is_long = count(tokens.len()) >= Fleet::HANDED_OVER_MIN;
-        let prefill = match is_long && model.served.iter().any(stores) {
+        let prefill = match is_long && !keys.is_empty() && model.served.iter().any(stores) {
             true => prefill(tokens, model, salt.as_deref().unwrap_or(caller.salt())),
             false => Bytes::new(),
         };
@@ -129,6 +132,13 @@ impl Prompt {
             whole,
             ..Self::default()
         }
+    }
+
+    /// It continues a stored response, which has so many tokens with its prompt. Tools and instructions are in both.
+    pub fn follow_response(&mut self, tokens: u32) {
+        let added = self.outline.size().saturating_sub(self.outline.head.bytes as usize);
+        self.stored_tokens = tokens;
+        self.tokens = tokens.saturating_add(Self::tokens_by_size(added).max(1));
     }
 
     /// Estimated number of tokens in so many bytes of text.
@@ -395,7 +405,8 @@ impl Prompts {
         prompt.outline = Arc::new(outline);
         if let Some(tracker) = self.tracker.as_ref().filter(|_| has_prompt && !self.approximate) {
             let is_text = matches!(surface, Surface::Completion | Surface::Tokens);
-            prompt.recall(model, is_text, &tracker.conversations, &*self.residency);
+            // Boxed: otherwise it would enlarge the future of every request, also without nodes.
+            Box::pin(prompt.recall(model, is_text, &tracker.finder, &*self.residency)).await;
         }
         Ok(prompt)
     }

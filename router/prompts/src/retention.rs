@@ -8,8 +8,8 @@
 //! | OpenAI | `"prompt_cache_breakpoint": {"mode": "explicit", "ttl": "12h"}` in a part of a message | the prompt up to the end of this part; without `ttl`, for that of the options |
 //!
 //! OpenAI's `prompt_cache_retention` is an upper limit, and asks for nothing (`openai` 3.76.1,
-//! `types/chat/completion_create_params.py`). Where a block ends in the prompt's tokens is estimated from its place in
-//! the content.
+//! `types/chat/completion_create_params.py`). Where a block ends in the prompt's tokens is not known, so enough is
+//! kept to [cover it](crate::conversations::blocks_covering).
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ const OPENAI_DEFAULT: Duration = Duration::from_mins(30);
 /// The beginning of a prompt, and how long it should stay cached.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Retention {
-    /// Share of the prompt.
-    pub share: f64,
+    /// Length of its content.
+    pub bytes: usize,
     /// From the end of each request that uses it.
     pub for_at_least: Duration,
 }
@@ -85,7 +85,7 @@ pub(crate) fn asked(scan: &Scan<'_>, marks: &[(usize, Duration)], size: usize) -
     for (end, for_at_least) in asked {
         // A shorter part is kept for longer already.
         if end > covered {
-            retentions.push(Retention { share: end as f64 / size as f64, for_at_least });
+            retentions.push(Retention { bytes: end, for_at_least });
             covered = end;
         }
     }
@@ -98,8 +98,11 @@ mod tests {
     use crate::content::Outline;
 
     fn asked(body: &str) -> Vec<(f64, u64)> {
-        let retentions = Outline::of(0, &Scan::parse(body.as_bytes()).unwrap()).retentions;
-        retentions.iter().map(|it| ((it.share * 10.0).round() / 10.0, it.for_at_least.as_secs())).collect()
+        let Outline { retentions, bytes, .. } = Outline::of(0, &Scan::parse(body.as_bytes()).unwrap());
+        retentions
+            .iter()
+            .map(|it| ((it.bytes as f64 / bytes as f64 * 10.0).round() / 10.0, it.for_at_least.as_secs()))
+            .collect()
     }
 
     /// A system prompt and a message that is three times as long, with further members in each and in the body.

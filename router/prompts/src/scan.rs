@@ -15,7 +15,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
-use memchr::{memchr, memmem};
+use memchr::{memchr, memmem, memrchr2};
 use weft_engines::pieces::Pieces;
 
 use crate::prompt::Surface;
@@ -42,6 +42,14 @@ pub struct Scan<'a> {
     /// The members that the prompt is made of, in the order in which templates use them: tools, system, messages or
     /// text.
     prompt: [&'a [u8]; 3],
+    /// Value of `documents`, which templates print with the system prompt.
+    pub(crate) documents: &'a [u8],
+    /// Values that change a prompt from its first tokens: the effort of reasoning, and the template.
+    pub(crate) settings: [&'a [u8]; 2],
+    /// Value of `previous_response_id`: the prompt begins with that response's, which is not in the body.
+    pub(crate) previous_response: &'a [u8],
+    /// Position of the value of `kv_transfer_params`, if that says nothing.
+    empty_transfer_params: Option<Range<usize>>,
     /// Size of the whole body in bytes, with each file in it counted as 16 KiB at most.
     pub text_bytes: usize,
     /// The body has a `request_id`: the name under which an engine keeps a response.
@@ -119,6 +127,32 @@ impl<'a> Scan<'a> {
     pub fn without_full_report(&self, body: &[u8]) -> Option<Bytes> {
         let at = self.full_report.clone()?;
         Some([&body[..at.start], br#""incremental""#, &body[at.end..]].concat().into())
+    }
+
+    /// The body without a `kv_transfer_params` that says nothing, and would override a tag; `None`: it has none.
+    pub fn without_empty_transfer_params(&self, body: &[u8]) -> Option<Bytes> {
+        let value = self.empty_transfer_params.clone()?;
+        // The member's name has neither of these, however it is spelt.
+        let separator = memrchr2(b',', b'{', &body[..value.start])?;
+        let after = body[value.end..].trim_ascii_start();
+        Some(match body[separator] {
+            b',' => [&body[..separator], after].concat().into(),
+            _ => [&body[..=separator], after.strip_prefix(b",").unwrap_or(after)].concat().into(),
+        })
+    }
+
+    /// Other options, such as `enable_thinking`, mostly change only the end of a prompt.
+    fn read_template_options(&mut self, options: &'a [u8]) {
+        // Errors in there are left to the engine.
+        _ = Walk::new(options, 0).members(|walk, name| {
+            match (&*name, walk.value()?) {
+                (_, b"null") => {}
+                ("effort" | "reasoning_effort", value) => self.settings[0] = value,
+                ("documents", value) => self.documents = value,
+                _ => {}
+            }
+            Ok(())
+        });
     }
 
     /// The `cache_salt` that the client sent; `None`: there is none that an engine would take.
@@ -219,7 +253,17 @@ impl<'a> Walk<'a> {
                     }
                     "cache_control" => scan.cache_control = Some(value),
                     "prompt_cache_options" => scan.cache_options = Some(value),
-                    "kv_transfer_params" => scan.has_transfer_params = true,
+                    "kv_transfer_params" => {
+                        scan.has_transfer_params = true;
+                        scan.empty_transfer_params = matches!(value, b"null" | b"{}").then_some(start..self.at);
+                    }
+                    "documents" | "reasoning_effort" | "chat_template" | "previous_response_id" if value == b"null" => {
+                    }
+                    "documents" => scan.documents = value,
+                    "reasoning_effort" => scan.settings[0] = value,
+                    "reasoning" | "output_config" | "chat_template_kwargs" => scan.read_template_options(value),
+                    "chat_template" => scan.settings[1] = value,
+                    "previous_response_id" => scan.previous_response = value,
                     "prompt_cache_key" => scan.cache_key = Some(value).filter(|key| key.starts_with(b"\"")),
                     "request_id" => scan.names_itself = true,
                     // With these, SGLang would take data that others sent: they are only for its operator.
@@ -295,6 +339,15 @@ mod tests {
     fn salted(body: &str, salt: Option<&str>) -> String {
         let bytes = Bytes::from(body.to_owned());
         whole(&Scan::parse(&bytes).unwrap().salted(&bytes, salt))
+    }
+
+    #[test]
+    fn empty_transfer_params_are_removed_wherever_they_are() {
+        let without = |body: &str| Scan::parse(body.as_bytes()).unwrap().without_empty_transfer_params(body.as_bytes());
+        assert_eq!(without(r#"{ "kv_transfer_params": null ,"n":1}"#).unwrap(), r#"{"n":1}"#);
+        assert_eq!(without(r#"{"n":1, "kv_transfer_params":{}}"#).unwrap(), r#"{"n":1}"#);
+        assert_eq!(without(r#"{"kv_transfer_params":null}"#).unwrap(), "{}");
+        assert_eq!(without(r#"{"kv_transfer_params":{"do_remote_decode":true}}"#), None);
     }
 
     #[test]

@@ -11,15 +11,18 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use tracing::debug;
+use weft_conversations::NodeNumber;
 use weft_engines::residency::{LISTED_AFTER, Residency};
+use weft_types::rpc::Method;
 use weft_types::{
-    AskPrompt, BlockHash, Conversation, EnginePrompt, ModelKey, PromptRequest, Remember, RememberRequest, RequestTag,
-    by_label,
+    AskPrompt, BlockHash, Conversation, EnginePrompt, ModelKey, NodeId, PromptRequest, Remember, RememberPart,
+    RememberRequest, RequestTag, by_label,
 };
 
+use self::tracked::Announced;
 pub use self::tracked::Tracked;
 use crate::content::Outline;
-use crate::conversations::{Conversations, Recalled, describe, follow, key_number};
+use crate::conversations::{Conversations, Finder, Recollection, blocks_covering, describe, follow, key_number};
 use crate::keeper::{Evidence, Keeper, StoredPrompt};
 use crate::nodes::Nodes;
 use crate::promise::{Promise, PromisedPart};
@@ -46,7 +49,8 @@ by_label! {
 pub struct Tracker {
     nodes: Arc<Nodes>,
     keeper: Keeper,
-    pub(crate) conversations: Arc<Conversations>,
+    conversations: Arc<Conversations>,
+    pub(crate) finder: Finder,
     counts: TrackCounts,
 }
 
@@ -56,7 +60,7 @@ pub(crate) struct Job {
     pub(crate) tag: Option<RequestTag>,
     pub(crate) key: ModelKey,
     pub(crate) outline: Arc<Outline>,
-    pub(crate) recalled: Option<Recalled>,
+    pub(crate) recalled: Recollection,
     /// The blocks that the router's own tokenizer makes of the prompt.
     pub(crate) own: Option<Arc<[BlockHash]>>,
     /// The prompt as the router expects it, and its number of tokens.
@@ -71,7 +75,15 @@ impl Tracker {
 
     /// Asks these nodes, and adds what they say to the `conversations`.
     pub fn new(nodes: Nodes, keeper: Keeper, conversations: Conversations, counts: TrackCounts) -> Self {
-        Self { nodes: Arc::new(nodes), keeper, conversations: Arc::new(conversations), counts }
+        let nodes = Arc::new(nodes);
+        let conversations = Arc::new(conversations);
+        Self {
+            finder: Finder::new(Arc::clone(&conversations), Arc::clone(&nodes)),
+            nodes,
+            keeper,
+            conversations,
+            counts,
+        }
     }
 
     /// Follows the conversations of all nodes.
@@ -95,7 +107,9 @@ impl Tracker {
                 job.expected.blocks = prompt.blocks.as_slice().into();
                 job.tokens = prompt.tokens;
                 is_stored = prompt.is_stored;
-                _ = announced.set(job.expected.clone());
+                let seen_tokens =
+                    job.recalled.any().map(|_| job.recalled.common(&prompt) as u32 * job.key.block_tokens.get());
+                _ = announced.set(Announced { stored: job.expected.clone(), seen_tokens });
                 tracker.remember(&job, tag, prompt);
             }
             if asks && (is_stored || response.begins().await) {
@@ -129,25 +143,39 @@ impl Tracker {
     }
 
     /// Has the prompt remembered here, and by its node for all routers. That is needless if these find it by their own
-    /// tokens.
+    /// tokens, and need not learn where a marked part ends.
     fn remember(&self, job: &Job, tag: RequestTag, prompt: EnginePrompt) {
         let misread = job.own.as_deref().map(|own| first_wrong(own, &prompt.blocks));
         match misread {
             None => self.counts.learnt.inc(),
-            Some(None) => return self.counts.agreed.inc(),
+            Some(None) if job.outline.retentions.is_empty() => return self.counts.agreed.inc(),
+            Some(None) => self.counts.agreed.inc(),
             Some(Some(_)) => self.counts.differed.inc(),
         }
-        let Some(described) = describe(key_number(&job.key), &job.outline, &prompt, job.recalled.as_ref()) else {
-            return;
-        };
-        let conversation = Conversation { misread: misread.flatten(), ..described };
-        self.conversations.add_running(Conversation { blocks: prompt.blocks, ..conversation.clone() });
+        let key = key_number(&job.key);
+        let node = &job.expected.node;
+        let misread = misread.flatten();
+        if let Some(order) = job.recalled.shown_order(&prompt) {
+            self.conversations.learn_order(key, order);
+        }
+        if let Some(system) = job.recalled.describe_system(key, &job.outline, &prompt) {
+            let system = Conversation { misread, ..system };
+            self.conversations.add(system.clone(), NodeNumber::of(node));
+            self.tell::<RememberPart>(node.clone(), system);
+        }
+        let Some(described) = describe(key, &job.outline, &prompt, job.recalled.whole.as_ref()) else { return };
+        let conversation = Conversation { misread, ..described };
+        self.conversations.add(Conversation { blocks: prompt.blocks, ..conversation.clone() }, NodeNumber::of(node));
+        self.tell::<Remember>(node.clone(), RememberRequest { tag, conversation });
+    }
+
+    /// Calls a node without waiting for it.
+    fn tell<M: Method<Request: Sync>>(&self, node: NodeId, request: M::Request) {
         let Some(permit) = self.nodes.begin() else { return };
         let nodes = Arc::clone(&self.nodes);
-        let node = job.expected.node.clone();
         tokio::spawn(async move {
             let _permit = permit;
-            if let Err(reason) = nodes.call::<Remember>(&node, &RememberRequest { tag, conversation }).await {
+            if let Err(reason) = nodes.call::<M>(&node, &request).await {
                 debug!("cannot have a node remember a conversation: {reason}");
             }
         });
@@ -157,10 +185,15 @@ impl Tracker {
     /// the blocks.
     async fn keep(&self, job: &Job, is_stored: bool, tell: oneshot::Sender<Promise>) {
         let under = UnderKey::of_blocks(&job.key, job.expected.blocks.to_vec(), job.tokens, &*job.residency);
+        let prompt = EnginePrompt { tokens: job.tokens, is_stored, blocks: job.expected.blocks.to_vec() };
+        let described = describe(0, &job.outline, &prompt, job.recalled.whole.as_ref());
+        let prompt_blocks = job.tokens / job.key.block_tokens.get();
+        let described = described.map(|described| Conversation { blocks: prompt.blocks, prompt_blocks, ..described });
+        // A template may print the system prompt before a marked tool.
+        let least = job.outline.system.as_ref().map_or(0, |_| job.outline.head.bytes as usize);
         let part = |retention: &Retention| {
-            // The end of the part is estimated: a block more is kept rather than one less.
-            let tokens = retention.share * f64::from(job.tokens);
-            let blocks = under.blocks.len().min((tokens / f64::from(job.key.block_tokens.get())).ceil() as usize);
+            let covering = |described| blocks_covering(described, retention.bytes.max(least), job.key.block_tokens);
+            let blocks = under.blocks.len().min(described.as_ref().map_or(usize::MAX, covering));
             let usable = under.checkpoint(blocks, &job.expected.node, &*job.residency);
             PromisedPart { blocks, usable, for_at_least: retention.for_at_least }
         };

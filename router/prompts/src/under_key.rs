@@ -42,6 +42,11 @@ impl UnderKey {
         under
     }
 
+    /// Tokens of its blocks.
+    pub(crate) fn tokens(&self) -> u32 {
+        u32::try_from(self.blocks.len() * self.block_size.tokens()).unwrap_or(u32::MAX)
+    }
+
     /// Looks up how much of the prompt is cached where.
     pub(crate) fn look_up(&mut self, residency: &dyn Residency) {
         self.holdings = self.holdings_of(&self.blocks, residency);

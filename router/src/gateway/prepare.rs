@@ -25,11 +25,19 @@ use crate::admission;
 use crate::exchange::Exchange;
 use crate::refusal::Refusal;
 use crate::request_id::RequestId;
+use crate::response_lengths::ResponseKey;
 
 /// Longest request id of a client that is recorded, in bytes.
 const CLIENTS_ID_MAX: usize = 128;
-/// Header with a caller's name for a session: among endpoints that cost the same, its requests stay at one.
-const SESSION_HEADER: HeaderName = HeaderName::from_static("x-session-id");
+/// Headers with a caller's name for a session: among endpoints that cost the same, its requests stay at one. The second and
+/// third are Codex's, the others those of Claude Code and opencode.
+static SESSION_HEADERS: [HeaderName; 5] = [
+    HeaderName::from_static("x-session-id"),
+    HeaderName::from_static("session-id"),
+    HeaderName::from_static("session_id"),
+    HeaderName::from_static("x-claude-code-session-id"),
+    HeaderName::from_static("x-session-affinity"),
+];
 /// Some editors and clients put this before text in UTF-8.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -45,7 +53,7 @@ impl Gateway {
         let body_read_at = Instant::now();
         let surface = visit.surface;
         let deadline = admission::deadline(headers)?;
-        let session = headers.get(SESSION_HEADER).map(HeaderValue::as_bytes);
+        let session = SESSION_HEADERS.iter().find_map(|name| headers.get(name)).map(HeaderValue::as_bytes);
         let mut body = without_byte_order_mark(body);
         let mut scan = Scan::of(surface, headers, &body)?;
         let sender = Sender::of(&visit.caller, self.callers.know_tenants(), surface, &scan, &body)?;
@@ -57,11 +65,20 @@ impl Gateway {
         let chat = || *number.get_or_init(|| chat_number(session, &scan, &body));
         let query = ModelQuery { name: scan.model.as_deref(), may_serve, chat: &chat, deadline };
         let (model, let_through) = self.admit(visit, headers, &scan, &query).await?;
-        if let Some(changed) = self.for_engines(surface, headers, &scan, &body, &model)? {
+        for edit in Edit::ALL {
+            let Some(changed) = self.edited(edit, &scan, &body, &model) else { continue };
             body = changed;
             scan = Scan::of(surface, headers, &body)?;
         }
-        let prompt = self.prompts.read(surface, &model, &body, &scan, &sender.caller).await?;
+        let mut prompt = self.prompts.read(surface, &model, &body, &scan, &sender.caller).await?;
+        if surface == Surface::Responses {
+            visit.exchange.lengths = Some(Arc::clone(&self.response_lengths));
+        }
+        if let Some(tokens) =
+            responses.previous.and_then(|id| self.response_lengths.get(ResponseKey::of(id.as_bytes())))
+        {
+            prompt.follow_response(tokens);
+        }
         let model = fitting(model, &prompt);
         let tagging =
             prompt.is_tracked().then(|| Tagging::new(*tag, surface, headers, &scan, responses.name.is_some()));
@@ -136,27 +153,27 @@ impl Gateway {
         Ok((self.model(query)?, let_through))
     }
 
-    /// The body with the engines' name for the model, and without a request for a full report of their cache; `None`: it
-    /// stays as it is.
-    fn for_engines(
-        &self,
-        surface: Surface,
-        headers: &HeaderMap,
-        scan: &Scan<'_>,
-        body: &Bytes,
-        model: &Model,
-    ) -> Result<Option<Bytes>, BadRequest> {
-        let renamed = scan.renamed(body, &model.name);
-        // Without an index, somebody else may want the report.
-        let without_report = scan.without_full_report(body).filter(|_| self.prompts.index_age().is_some());
-        match renamed {
-            Some(renamed) if without_report.is_some() => {
-                Ok(Scan::of(surface, headers, &renamed)?.without_full_report(&renamed))
-            }
-            Some(renamed) => Ok(Some(renamed)),
-            None => Ok(without_report),
+    /// The body after an edit; `None`: it stays as it is.
+    fn edited(&self, edit: Edit, scan: &Scan<'_>, body: &[u8], model: &Model) -> Option<Bytes> {
+        match edit {
+            Edit::ModelName => scan.renamed(body, &model.name),
+            // Without an index, somebody else may want the report.
+            Edit::FullReport => scan.without_full_report(body).filter(|_| self.prompts.index_age().is_some()),
+            Edit::EmptyTransferParams => scan.without_empty_transfer_params(body),
         }
     }
+}
+
+/// A part of a body that engines get in another form.
+#[derive(Clone, Copy)]
+enum Edit {
+    ModelName,
+    FullReport,
+    EmptyTransferParams,
+}
+
+impl Edit {
+    const ALL: [Self; 3] = [Self::ModelName, Self::FullReport, Self::EmptyTransferParams];
 }
 
 /// Whose cached blocks a request may use.

@@ -35,6 +35,8 @@ use super::Gateway;
 use super::model_query::model_for_request;
 use crate::callers::strip_keys;
 use crate::refusal::{Refusal, brief};
+use crate::response_lengths::ResponseKey;
+use crate::usage::Meter;
 
 /// Path of a stored response, up to its id.
 const RESPONSES: &str = "/v1/responses/";
@@ -127,7 +129,7 @@ impl Gateway {
         let path: PathAndQuery = path.parse().map_err(|_| unknown(id))?;
         let mut asked = FuturesUnordered::new();
         for (endpoint, model) in engines {
-            asked.push(self.keeps(endpoint, model, &path, &headers));
+            asked.push(self.keeps(endpoint, model, ResponseKey::of(id.as_bytes()), &path, &headers));
         }
         let mut unanswered = None;
         while let Some(answer) = asked.next().await {
@@ -172,6 +174,7 @@ impl Gateway {
         &self,
         endpoint: Arc<Endpoint>,
         model: Arc<Model>,
+        response: ResponseKey,
         path: &PathAndQuery,
         headers: &HeaderMap,
     ) -> Result<Option<Arc<Model>>, Refusal> {
@@ -181,6 +184,15 @@ impl Gateway {
             if !status.is_success() {
                 // Read to its end, so that the connection can be used again.
                 let _ = answer.into_body().collect().await;
+            } else if self.response_lengths.get(response).is_none() {
+                let mut body = answer.into_body();
+                let mut meter = Meter::new(false);
+                while let Some(Ok(frame)) = body.frame().await {
+                    meter.push(&frame.into_data().unwrap_or_default());
+                }
+                if let Some((usage, output_tokens)) = meter.usage().zip(meter.output_tokens(true)) {
+                    self.response_lengths.set(response, usage.prompt_tokens.saturating_add(output_tokens));
+                }
             }
             Ok(status)
         };

@@ -136,6 +136,7 @@ impl Built {
                 .with_tracker(tracker),
             ),
             history,
+            response_lengths: Arc::default(),
             upstream,
             metrics,
             places: Arc::new(Semaphore::new(config.limits.requests)),

@@ -20,7 +20,7 @@ use crate::cluster::{Cluster, DEADLINE, OperatorArgs};
 use crate::fault::unknown;
 use crate::metadata::members::member;
 use crate::metadata::status::{StatusResults, ask, freshest};
-use crate::prompt::{Hashed, Prefix, PromptArgs};
+use crate::prompt::{Extent, Hashed, Prefix, PromptArgs};
 
 /// Most positions at which holders stop for which the reason is looked up. Each takes two more lookups.
 const STOPS_MAX: usize = 16;
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: &LookupArgs) -> anyhow::Result<()> {
 async fn look(args: &LookupArgs, cluster: &Cluster) -> anyhow::Result<FoundHolders> {
     let roster = cluster.roster().await?;
     let salted = args.tenant.as_ref().into();
-    let hashed = args.prompt.hash(cluster, &args.operator.cluster, &roster, salted).await?;
+    let hashed = args.prompt.hash(cluster, &args.operator.cluster, &roster, salted, Extent::Likely).await?;
     let answers = ask(cluster).await?;
     let asked = choose(args.member, &answers)?;
     let client = MetadataClient::new(cluster.fabric.clone(), vec![asked.0]);

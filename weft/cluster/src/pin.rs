@@ -17,7 +17,7 @@ use crate::checkpoints::Checkpoints;
 use crate::cluster::{Cluster, DEADLINE, OperatorArgs, target};
 use crate::confirm::ConfirmArgs;
 use crate::fault::{Fault, unknown};
-use crate::prompt::{Prefix, PromptArgs, Salted};
+use crate::prompt::{Extent, Prefix, PromptArgs, Salted};
 use crate::table::{Table, brief_time, counted};
 use crate::tenant::{find, tenants};
 
@@ -85,7 +85,8 @@ pub(crate) async fn pin(args: &PinArgs) -> anyhow::Result<()> {
         .with(async |cluster| {
             let newest = cluster.newest().await?;
             let roster = newest.roster(DEADLINE).await.context("cannot read the list of models")?;
-            let mut hashed = prompt.hash(cluster, &operator.cluster, &roster, Salted::Tenant(tenant)).await?;
+            let mut hashed =
+                prompt.hash(cluster, &operator.cluster, &roster, Salted::Tenant(tenant), Extent::Covering).await?;
             let mut has_checkpoint = true;
             for prefix in hashed.prefixes.iter_mut().filter(|prefix| prefix.key.hit_rule().has_tails()) {
                 let listed = Checkpoints::look_up(&newest, prefix).await?.longest();

@@ -80,6 +80,17 @@ impl<'a> From<Option<&'a TenantId>> for Salted<'a> {
     }
 }
 
+/// Which blocks are meant, where they are an engine's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Extent {
+    /// Those up to the prompt's likely end.
+    Likely,
+    /// Enough to cover it.
+    Covering,
+    /// Also those of all its turns and their responses, as further prefixes.
+    AllTurns,
+}
+
 /// A prompt, hashed under every model key of its model.
 #[derive(Debug)]
 pub(crate) struct Hashed {
@@ -152,7 +163,7 @@ impl Prefix {
     }
 
     /// This prefix, and the same one for each further host of its engine.
-    fn at_all_hosts(&self) -> impl Iterator<Item = Self> {
+    pub(crate) fn at_all_hosts(&self) -> impl Iterator<Item = Self> {
         let further = self.contract.further_hosts().map(move |contract| {
             // Like the connector on such a host (`connectors/weft_kv/vllm/worker.py`), derive the names from the first
             // host's hashes.
@@ -207,13 +218,14 @@ impl PromptArgs {
         args: &ClusterArgs,
         roster: &Roster,
         salted: Salted<'_>,
+        extent: Extent,
     ) -> anyhow::Result<Hashed> {
         let mut catalog = Catalog::of(roster);
         // Its engines may have stopped.
         if let Err(Fault::Refused(_)) = served(&catalog, self.model.as_deref()) {
             catalog = Catalog::with_stopped(cluster, roster).await;
         }
-        self.hash_under(cluster, args, &catalog, salted).await
+        self.hash_under(cluster, args, &catalog, salted, extent).await
     }
 
     /// Reads the prompt, and hashes it under the keys that the catalog has for its model.
@@ -223,12 +235,21 @@ impl PromptArgs {
         args: &ClusterArgs,
         catalog: &Catalog,
         salted: Salted<'_>,
+        extent: Extent,
     ) -> anyhow::Result<Hashed> {
         // Check the prompt and the model before reading the salt, which the audit log records.
-        let (model, contracts) = served(catalog, self.model.as_deref())?;
-        let contracts = by_prompt(&model, contracts)?;
-        let input = self.input.read()?;
-        let tokens = self.tokens(&input, args, &model, &contracts).await?;
+        let input = self.input.read();
+        let is_text = input.as_ref().is_ok_and(|input| input.scan().is_some()) && !matches!(salted, Salted::Group(_));
+        let (model, contracts, unserved) = match (served(catalog, self.model.as_deref()), &self.model) {
+            (Ok((model, contracts)), _) => (model.clone(), by_prompt(&model, contracts)?, None),
+            // It may be an adapter, whose name only conversations have.
+            (Err(fault), Some(name)) if is_text => (name.clone(), catalog.contracts.iter().collect(), Some(fault)),
+            (Err(fault), _) => return Err(fault.into()),
+        };
+        let is_adapter = unserved.is_some();
+        let input = input?;
+        let tokens =
+            if is_adapter { Err(String::new()) } else { self.tokens(&input, args, &model, &contracts).await? };
         // A sharing group publishes tokens, before any engine has made blocks of them under its salt.
         let scan = input.scan().filter(|_| !matches!(salted, Salted::Group(_)));
         if let (Err(missing), None) = (&tokens, &scan) {
@@ -249,12 +270,22 @@ impl PromptArgs {
         for (contract, key) in keys {
             let hasher = BlockHasher::new(&key.with_salt(with_public.as_ref().unwrap_or(&salt)));
             let mut blocks = hasher.prefix_around(own, |block| detours.contains(&block.name()));
-            if let Some(scan) = &scan
-                && let Some(found) = EngineBlocks::find(cluster, &roster, scan, (names_of(contract), key), &salt).await
-                && (tokens.is_err() || found.corrects(&blocks))
-            {
-                blocks = found.blocks();
-                let known = blocks.len() * key.block_tokens.tokens();
+            let names = names_of(contract).filter(|_| !is_adapter).chain(is_adapter.then_some(&model));
+            let found = match &scan {
+                Some(scan) => EngineBlocks::find(cluster, &roster, scan, (names, key), &salt).await,
+                None => None,
+            };
+            let turns = match &found {
+                Some(found) if extent == Extent::AllTurns => found.of_all_turns(cluster, &roster).await,
+                _ => Vec::new(),
+            };
+            if let Some(found) = found.filter(|found| tokens.is_err() || found.corrects(&blocks)) {
+                blocks = match extent {
+                    Extent::Likely => found.blocks(),
+                    Extent::Covering => found.blocks_covering(key.block_tokens),
+                    Extent::AllTurns => found.blocks_beyond(),
+                };
+                let known = found.blocks().len() * key.block_tokens.tokens();
                 count = Some(found.tokens().max(known));
                 if !found.is_whole() {
                     eprintln!(
@@ -262,9 +293,22 @@ impl PromptArgs {
                         counted(known, "token")
                     );
                 }
+            } else if is_adapter {
+                continue;
             }
             let owner = Owner::of_salt(&salt);
-            prefixes.push(Prefix { blocks, contract: contract.clone(), key: key.clone(), tails: Vec::new(), owner });
+            for blocks in std::iter::once(blocks).chain(turns) {
+                prefixes.push(Prefix {
+                    blocks,
+                    contract: contract.clone(),
+                    key: key.clone(),
+                    tails: Vec::new(),
+                    owner,
+                });
+            }
+        }
+        if let Some(fault) = unserved.filter(|_| count.is_none()) {
+            return Err(fault.into());
         }
         let unknown = || {
             let missing = tokens.err().unwrap_or_default();

@@ -10,7 +10,7 @@ use weft_types::{BlockHash, ByteSize, EndpointSpec, NodeId, NodeSpec, Roster, Te
 
 use crate::checkpoints::Checkpoints;
 use crate::cluster::{Cluster, OperatorArgs, known_node, target};
-use crate::prompt::{Prefix, PromptArgs};
+use crate::prompt::{Extent, Prefix, PromptArgs};
 use crate::table::counted;
 
 /// Extra wait for a node's answer beyond the time that it may fetch for: it answers with what it has by then.
@@ -54,7 +54,8 @@ pub(crate) async fn run(args: &PushArgs) -> anyhow::Result<()> {
         .with(async |cluster| {
             let roster = cluster.roster().await?;
             let node = known_node(&roster, to)?;
-            let mut hashed = prompt.hash(cluster, &operator.cluster, &roster, tenant.as_ref().into()).await?;
+            let mut hashed =
+                prompt.hash(cluster, &operator.cluster, &roster, tenant.as_ref().into(), Extent::Covering).await?;
             // The node would also take blocks of other identities, which its engines cannot load.
             if hashed.prefixes.iter().any(|prefix| is_loaded_at(&roster, to, prefix)) {
                 hashed.prefixes.retain(|prefix| is_loaded_at(&roster, to, prefix));

@@ -48,7 +48,7 @@ pub struct Allowance {
     pub most: Levels,
     /// Most blocks of values that a sampled holder may list.
     pub values: u64,
-    /// Most openings that a sampled disk may list.
+    /// Most openings that a sampled tier may list.
     pub openings: u64,
 }
 

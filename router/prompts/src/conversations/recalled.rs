@@ -1,12 +1,12 @@
 //! What an earlier request shows of a prompt's blocks, and what the prompt adds to that for later ones.
 
-use std::iter::once;
 use std::sync::Arc;
 
 use weft_types::{Anchor, BlockHash, Conversation, EnginePrompt};
 
+use super::anchors::blocks_before;
 use super::reach::{Continuation, Reach};
-use crate::content::{Outline, Role};
+use crate::content::{BYTES_A_TOKEN, Outline, Role};
 use crate::fingerprints::Fingerprints;
 
 /// Most anchors of a conversation. The first ones stay: other conversations branch there.
@@ -25,14 +25,18 @@ pub struct Recalled {
 }
 
 impl Recalled {
-    pub(super) fn continued(before: &Arc<Conversation>, by: Continuation, reach: Reach) -> Self {
-        let blocks = reach.blocks(before);
-        Self { before: Arc::clone(before), chunks: before.chunks.len(), blocks, continuation: Some(by) }
+    pub(super) fn continued(before: Conversation, by: Continuation, reach: Reach) -> Self {
+        Self {
+            chunks: before.chunks.len(),
+            blocks: reach.blocks(&before),
+            continuation: Some(by),
+            before: Arc::new(before),
+        }
     }
 
-    pub(super) fn branched(before: &Arc<Conversation>, chunks: usize) -> Self {
-        let blocks = blocks_before(before, chunks * Fingerprints::CHUNK_BYTES);
-        Self { before: Arc::clone(before), chunks, blocks, continuation: None }
+    pub(super) fn branched(before: Conversation, chunks: usize) -> Self {
+        let blocks = blocks_before(&before, chunks * Fingerprints::CHUNK_BYTES);
+        Self { before: Arc::new(before), chunks, blocks, continuation: None }
     }
 
     /// The blocks that the prompt is expected to begin with.
@@ -45,14 +49,29 @@ impl Recalled {
         self.chunks
     }
 
+    /// Length of the content that both have.
+    pub(super) fn bytes(&self) -> usize {
+        if self.is_continued() { self.before.bytes as usize } else { self.chunks * Fingerprints::CHUNK_BYTES }
+    }
+
+    /// How many of the prompt's actual blocks the earlier request had.
+    pub(super) fn common(&self, prompt: &EnginePrompt) -> usize {
+        common_blocks(&self.before.blocks, &prompt.blocks)
+    }
+
     /// Whether the prompt has all of the earlier request.
     pub(crate) fn is_continued(&self) -> bool {
         self.continuation.is_some()
     }
 
-    /// Tokens of content of this size, if it has as many for each byte as the earlier request.
+    /// Tokens of content of this size. The earlier request shows how many a byte has, as far as it is as long: its own count
+    /// may be mostly that of a video, or of the template's text.
     pub(crate) fn tokens_of(&self, size: usize) -> u32 {
-        count(size.saturating_mul(self.before.tokens as usize) / self.before.size.max(1) as usize)
+        let tokens = self.before.tokens as usize;
+        let of_before = self.before.size.max(1) as usize;
+        let same = if self.is_continued() { of_before.min(size) } else { 0 };
+        let like = (size - same).min(of_before);
+        count((same * tokens + like * tokens.min(of_before)) / of_before + (size - same - like) / BYTES_A_TOKEN)
     }
 
     /// Whether these blocks, which the router has made itself, have one that was wrong for the earlier request.
@@ -81,16 +100,9 @@ pub fn refutes(conversation: &Conversation, own: &[BlockHash]) -> bool {
     conversation.misread.is_some_and(|(at, name)| own.get(at as usize).is_some_and(|block| block.name() == name))
 }
 
-/// Number of a conversation's blocks before a place in its content. It is exact at anchors, and in proportion between them.
-pub fn blocks_before(conversation: &Conversation, bytes: usize) -> usize {
-    let end = Anchor { bytes: conversation.bytes, blocks: conversation.prompt_blocks };
-    let anchors = || conversation.anchors.iter().copied().chain(once(end));
-    let from = anchors().rfind(|anchor| anchor.bytes as usize <= bytes).unwrap_or_default();
-    let between = anchors().find(|anchor| anchor.bytes as usize > bytes).map_or(0, |to| {
-        let blocks = to.blocks.saturating_sub(from.blocks) as usize;
-        blocks * (bytes - from.bytes as usize) / (to.bytes - from.bytes) as usize
-    });
-    (from.blocks as usize + between).min(conversation.blocks.len())
+/// Number of leading blocks that are the same.
+pub(super) fn common_blocks(ours: &[BlockHash], theirs: &[BlockHash]) -> usize {
+    ours.iter().zip(theirs).take_while(|(ours, theirs)| ours == theirs).count()
 }
 
 /// Describes a request whose `prompt` an engine has announced, without its blocks.
@@ -116,10 +128,11 @@ pub(crate) fn describe(
     };
     let Some(recalled) = recalled else { return Some(conversation) };
     let before = &recalled.before;
-    let common = before.blocks.iter().zip(&prompt.blocks).take_while(|(theirs, ours)| theirs == ours).count();
+    let common = recalled.common(prompt);
     conversation.anchors = recalled.anchors(common);
     if let Some(continuation) = recalled.continuation {
-        conversation.replaces = Some(before.end);
+        // Otherwise, only the earlier request leads to its last blocks, such as those of reasoning that was dropped.
+        conversation.replaces = (common == before.blocks.len()).then_some(before.end);
         conversation.outcome = continuation.outcome(before, common);
         if end.role != Role::User && !continuation.has_user() {
             conversation.turn_blocks = before.turn_blocks.min(prompt_blocks);

@@ -66,7 +66,7 @@ impl World {
         let described = describe(KEY, &outline, &prompt, recalled.as_ref()).unwrap();
         let ended = Conversation { blocks: blocks_of(&(text + &generated)), ..described };
         self.log.push(ended.clone());
-        self.conversations.add_ended(ended);
+        self.conversations.add_ended(ended, NodeNumber::default());
         messages.push(response);
         (recalled.map_or(0, |recalled| recalled.blocks().len()), cached)
     }
@@ -89,7 +89,10 @@ fn what_a_template_does_with_reasoning_is_learnt_from_one_turn_of_each_kind() {
     for (prints, at_first) in [(Prints::All, 0), (Prints::None, 2), (Prints::SinceUser, 1)] {
         let mut world = World::new(prints);
         assert_eq!([world.work("a"), world.work("b")], [at_first, 0], "{prints:?}");
-        assert_eq!(world.conversations.table.lock().by_id.len(), 2, "only the last turns are kept");
+        let kept = world.conversations.state.lock().table.snapshot().0;
+        let known: Vec<_> = kept.iter().flat_map(|record| record.conversation().blocks).collect();
+        assert!(world.log.iter().flat_map(|turn| &turn.blocks).all(|block| known.contains(block)));
+        assert!(at_first > 0 || kept.len() == 2, "only the last turns are needed for that");
     }
 }
 
@@ -99,7 +102,7 @@ fn another_router_learns_the_same_from_the_node() {
     world.work("a");
     world.conversations = Conversations::new(1 << 20, &Registry::new());
     for conversation in &world.log {
-        world.conversations.add_ended(conversation.clone());
+        world.conversations.add_ended(conversation.clone(), NodeNumber::default());
     }
     assert_eq!(world.work("b"), 0);
 }
@@ -144,7 +147,10 @@ fn a_completion_that_grows_continues_the_last_one() {
     };
     let prompt = EnginePrompt { tokens: 2500, is_stored: true, blocks: blocks_of(&"word ".repeat(500)) };
     let blocks = blocks_of(&"word ".repeat(600));
-    conversations.add_ended(Conversation { blocks, ..describe(KEY, &outline(500), &prompt, None).unwrap() });
+    conversations.add_ended(
+        Conversation { blocks, ..describe(KEY, &outline(500), &prompt, None).unwrap() },
+        NodeNumber::default(),
+    );
     assert_eq!(conversations.recall(KEY, &outline(700), true).unwrap().blocks().len(), 46);
     assert!(!conversations.recall(KEY, &outline(300), true).unwrap().is_continued());
     assert!(conversations.recall(KEY + 1, &outline(700), true).is_none(), "blocks of other weights");
@@ -160,15 +166,74 @@ fn no_tenant_finds_the_conversation_of_another() {
 }
 
 #[test]
-fn the_oldest_conversations_make_room_and_leave_nothing_behind() {
+fn the_oldest_conversations_make_room_and_leave_cues() {
     let mut world = World::new(Prints::All);
     world.conversations = Conversations::new(20_000, &Registry::new());
     let chat = |number: usize| vec![message("user", &format!("w{number:03}"), 500)];
     for number in 0..100 {
         world.ask(&mut chat(number));
     }
-    assert!(world.ask(&mut chat(99)).0 > 0 && world.ask(&mut chat(0)).0 == 0);
-    let table = world.conversations.table.lock();
-    assert!(table.bytes <= 20_000 && table.by_chunk.values().all(|id| table.by_id.contains_key(id)));
-    assert_eq!(world.conversations.metrics.evicted.get() as usize, 101 - table.by_id.len());
+    let cued = |mut messages: Vec<Value>| {
+        messages.extend([message("assistant", "yes", 1), message("user", "more", 1)]);
+        let outline = outline(&json!({"messages": messages}));
+        let recalled = world.conversations.recall(KEY, &outline, false);
+        (recalled.is_some(), world.conversations.cue(KEY, &outline, recalled.as_ref()).map(|(_, request)| request.end))
+    };
+    assert_eq!(
+        [0, 99, 100].map(|number| cued(chat(number))),
+        [(false, Some(world.log[0].end)), (true, None), (false, None)]
+    );
+    assert!(world.conversations.metrics.bytes.get() <= 20_000);
+}
+
+fn outline(body: &Value) -> Outline {
+    Outline::of(1, &Scan::parse(body.to_string().as_bytes()).unwrap())
+}
+
+#[test]
+fn one_wrong_estimate_shows_whether_a_template_begins_with_tools_or_the_system_prompt() {
+    for order in [Order::SystemFirst, Order::ToolsFirst] {
+        let conversations = Conversations::new(1 << 20, &Registry::new());
+        let mut cached = Vec::new();
+        let mut wrong = 0;
+        for pair in ["aA", "aB", "bA", "cA", "aC", "bD", "dB", "cE", "aA", "bC"] {
+            let [system, tool] = [&pair[..1], &pair[1..]].map(|letter| letter.repeat(3_000));
+            let outline =
+                outline(&json!({"system": system, "tools": [{"name": tool}], "messages": [message("user", "hi", 1)]}));
+            let text = if order == Order::SystemFirst { system + &tool } else { tool + &system };
+            let prompt = EnginePrompt { tokens: 6_000, is_stored: true, blocks: blocks_of(&text) };
+            let recalled = conversations.recollect(KEY, &outline, false);
+            let hit = prompt.blocks.iter().filter(|block| cached.contains(*block)).count();
+            let right = recalled::common_blocks(recalled.blocks(), &prompt.blocks);
+            wrong += usize::from(hit.max(recalled.blocks().len()) > right + 4);
+            if let Some(shown) = recalled.shown_order(&prompt) {
+                assert_eq!(shown, order);
+                conversations.learn_order(KEY, shown);
+            }
+            let whole = describe(KEY, &outline, &prompt, recalled.whole.as_ref()).unwrap();
+            let whole = Conversation { blocks: prompt.blocks.clone(), ..whole };
+            for conversation in recalled.describe_system(KEY, &outline, &prompt).into_iter().chain([whole]) {
+                conversations.add(conversation, NodeNumber::default());
+            }
+            cached.extend(prompt.blocks);
+        }
+        assert!(wrong <= 1, "{order:?}: {wrong}");
+    }
+}
+
+#[test]
+fn what_a_template_prints_besides_messages_tells_prompts_apart() {
+    let with = |mut body: Value| {
+        body["messages"] = json!([message("system", "rules", 500), message("user", "word", 500)]);
+        outline(&body).fingerprints
+    };
+    let plain = with(json!({"reasoning_effort": null, "documents": null, "previous_response_id": null}));
+    let common = |body| with(body).common_tokens(&plain);
+    assert_eq!(common(json!({"chat_template_kwargs": {"enable_thinking": false}})), plain.tokens());
+    assert_eq!(common(json!({"documents": [{"text": "a manual"}]})), 704, "the system prompt");
+    assert_eq!(
+        [common(json!({"reasoning_effort": "high"})), common(json!({"previous_response_id": "resp_1"}))],
+        [0, 0]
+    );
+    assert_eq!(with(json!({"reasoning": {"effort": "high"}})), with(json!({"reasoning_effort": "high"})));
 }

@@ -11,7 +11,7 @@ use weft_types::{Owner, RequestTag};
 use super::Prompt;
 use crate::caller::Caller;
 use crate::content::BYTES_A_TOKEN;
-use crate::conversations::{Conversations, key_number};
+use crate::conversations::{Finder, Recalled, key_number};
 use crate::fingerprints::Fingerprints;
 use crate::keeper::StoredPrompt;
 use crate::tracker::Job;
@@ -64,23 +64,42 @@ impl Prompt {
         if self.found_by == FoundBy::Tokenizer { tokens - tokens % Fingerprints::CHUNK_TOKENS } else { tokens }
     }
 
+    /// Leading tokens on an endpoint's device, if the index does not show all of them. The endpoint was sent a beginning of this
+    /// `length` in the history, and one of `system_length` of the system prompt alone.
+    pub fn guess_on_device(&self, served: &Served, length: u32, system_length: u32) -> u32 {
+        let sent = self.tokens_sent(length).max(self.stored_tokens);
+        let listed = self.listed_on_device(served);
+        let known = self.under(served).filter(|_| self.found_by == FoundBy::Engine);
+        if known.is_some() && served.endpoint.is_reported() {
+            // As far as its blocks are known, the index is right.
+            let beyond = if length > self.known.0 { sent.saturating_sub(self.known.1) } else { 0 };
+            return self.tokens.min(listed + served.endpoint.keeps(beyond));
+        }
+        let system = TokenScale { known: (0, 0), ..self.scale() }.tokens(system_length);
+        served.endpoint.keeps(sent.max(system.min(known.map_or(u32::MAX, UnderKey::tokens)))).max(listed)
+    }
+
     /// Looks the prompt up by what is known of earlier requests, under each key for which it has no better blocks.
-    pub(super) fn recall(&mut self, model: &Model, is_text: bool, known: &Conversations, residency: &dyn Residency) {
-        self.recalled = model.keys.iter().map(|key| known.recall(key_number(key), &self.outline, is_text)).collect();
+    pub(super) async fn recall(&mut self, model: &Model, is_text: bool, finder: &Finder, residency: &dyn Residency) {
+        for key in &model.keys {
+            self.recalled.push(finder.find(key_number(key), &self.outline, is_text).await);
+        }
         self.under.resize_with(model.keys.len(), || None);
         for ((key, recalled), under) in model.keys.iter().zip(&self.recalled).zip(&mut self.under) {
-            let Some(recalled) = recalled else { continue };
-            if under.as_ref().is_some_and(|own| !recalled.refutes(&own.blocks)) {
+            let Some(alike) = recalled.any() else { continue };
+            if under.as_ref().is_some_and(|own| !alike.refutes(&own.blocks)) {
                 continue;
             }
             let tokens = super::count(recalled.blocks().len() * key.block_tokens.tokens());
             if !self.counted {
-                self.tokens = recalled.tokens_of(self.outline.size());
+                self.tokens = alike.tokens_of(self.outline.size());
             }
-            self.known = self.known.max((Fingerprints::tokens_of(recalled.chunks()), tokens));
+            let (chunks, blocks) = recalled.known();
+            self.known =
+                self.known.max((Fingerprints::tokens_of(chunks), super::count(blocks * key.block_tokens.tokens())));
             // An engine computes at least one token.
-            self.tokens = self.tokens.max(self.known.1 + u32::from(!self.counted));
-            self.is_misread = self.counted;
+            self.tokens = self.tokens.max(tokens + u32::from(!self.counted));
+            self.is_misread = under.is_some();
             self.found_by = FoundBy::Engine;
             // It has the router's own tokens.
             self.prefill.clear();
@@ -97,7 +116,7 @@ impl Prompt {
             FoundBy::Tokenizer => !self.is_misread,
             // Another request may have had more in common with it, if that was tokenised here.
             FoundBy::Engine => {
-                served.key.and_then(|key| self.recalled[key].as_ref()).is_some_and(|it| it.is_continued())
+                served.key.and_then(|key| self.recalled[key].whole.as_ref()).is_some_and(Recalled::is_continued)
             }
             FoundBy::History => false,
         }
@@ -128,7 +147,7 @@ impl Prompt {
             key: key.clone(),
             outline: Arc::clone(&self.outline),
             recalled,
-            own: refuted.or_else(|| self.counted.then(|| Arc::clone(&expected.blocks))),
+            own: refuted.or_else(|| (self.counted && model.adapter().is_none()).then(|| Arc::clone(&expected.blocks))),
             expected,
             tokens: self.tokens,
             residency: Arc::clone(residency),

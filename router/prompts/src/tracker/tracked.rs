@@ -17,10 +17,17 @@ const PROMISED_WITHIN: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub struct Tracked {
     expected: StoredPrompt,
-    pub(super) announced: Arc<OnceLock<StoredPrompt>>,
+    pub(super) announced: Arc<OnceLock<Announced>>,
     has_begun: watch::Sender<bool>,
     /// `None`: the client asks for nothing, or was told.
     promise: Option<oneshot::Receiver<Promise>>,
+}
+
+/// What the engine has made of the prompt.
+#[derive(Debug)]
+pub(super) struct Announced {
+    pub(super) stored: StoredPrompt,
+    pub(super) seen_tokens: Option<u32>,
 }
 
 impl Tracked {
@@ -42,9 +49,15 @@ impl Tracked {
         self.announced.get().is_some()
     }
 
+    /// Leading tokens whose blocks the most similar earlier request had; `None`: there was none, or the engine has not said.
+    pub fn seen_tokens(&self) -> Option<u32> {
+        self.announced.get()?.seen_tokens
+    }
+
     /// The prompt's blocks, as far as they are known; `None`: none is.
     pub fn stored(&self) -> Option<&StoredPrompt> {
-        Some(self.announced.get().unwrap_or(&self.expected)).filter(|stored| !stored.blocks.is_empty())
+        Some(self.announced.get().map_or(&self.expected, |announced| &announced.stored))
+            .filter(|stored| !stored.blocks.is_empty())
     }
 
     /// Waits for what the node keeps on the client's request; `None`: it asks for nothing, or that is not known in time.

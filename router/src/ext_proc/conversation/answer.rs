@@ -70,7 +70,8 @@ impl<'a> ResponseHandler<'a> {
         let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
         let is_stream = kind.starts_with(b"text/event-stream");
         self.waits_for_token = self.picked.routing.streamed && is_stream;
-        self.meter = Meter::new(is_stream && self.ends_as == Outcome::Answered && self.asked.shows_answer);
+        self.meter = Meter::new(is_stream && self.ends_as == Outcome::Answered && self.asked.shows_answer)
+            .with_id(self.exchange.lengths.is_some());
         // A gateway that does not send the body here will not report its end either.
         self.passed(end_of_stream || !self.asked.shows_answer);
         let mut changes = HeaderChanges::default();

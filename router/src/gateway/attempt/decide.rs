@@ -131,12 +131,14 @@ impl Gateway {
         let mut guessed = Guessed::new();
         if held.contains(&None) {
             let sent = self.history.leading_tokens(routing.space(), routing.content());
+            let sent_system = routing.system().map(|system| self.history.leading_tokens(routing.space(), system));
             for (held, served) in held.iter_mut().zip(&model.served) {
                 if held.is_none() {
-                    let sent = prompt.tokens_sent(sent(served.endpoint.number()));
-                    // Of a misread prompt, the index may still have the beginning.
-                    *held = Some(served.endpoint.keeps(sent).max(prompt.listed_on_device(served)));
-                    guessed.extend((sent > 0).then_some(&served.endpoint.id));
+                    let number = served.endpoint.number();
+                    let sent = sent(number);
+                    let sent_system = sent_system.as_ref().map_or(0, |sent| sent(number));
+                    *held = Some(prompt.guess_on_device(served, sent, sent_system));
+                    guessed.extend((sent.max(sent_system) > 0).then_some(&served.endpoint.id));
                 }
             }
         }
@@ -166,6 +168,9 @@ impl Gateway {
         // A decoding SGLang has no prefix cache, unless it is configured to.
         let counts = is_guessed && served.endpoint.prefill_role != PrefillRole::Decodes;
         let sent_before = counts.then(|| self.history.sent(routing.space(), routing.content(), number));
+        if let Some(system) = routing.system().filter(|_| counts) {
+            self.history.sent(routing.space(), system, number);
+        }
         if let Some(session) = session {
             self.history.set_session_endpoint(*session, number);
         }
@@ -206,6 +211,11 @@ impl Routing {
     /// The fingerprints by which the history knows the prompt.
     fn content(&self) -> &Fingerprints {
         &self.prompt.outline.fingerprints
+    }
+
+    /// The same for its system prompt alone, if it has tools.
+    fn system(&self) -> Option<&Fingerprints> {
+        Some(&self.prompt.outline.system.as_ref()?.fingerprints)
     }
 
     /// The tag for an endpoint whose connector may announce the prompt's blocks.

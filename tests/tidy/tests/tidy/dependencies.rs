@@ -7,6 +7,7 @@ use crate::manifests::{is_optional, members, section};
 /// Crate → crates that it may depend on. All except `weft-service` may also depend on `weft-types`.
 const LADDER: &[(&str, &[&str])] = &[
     ("weft-types", &[]),
+    ("weft-conversations", &[]),
     ("weft-version", &[]),
     ("weft-service", &["weft-version"]),
     ("weft-compress", &[]),
@@ -31,6 +32,7 @@ const LADDER: &[(&str, &[&str])] = &[
         "weft-node",
         &[
             "weft-store",
+            "weft-conversations",
             "weft-attach",
             "weft-events",
             "weft-event-feed",
@@ -57,7 +59,18 @@ const LADDER: &[(&str, &[&str])] = &[
             "weft-service",
         ],
     ),
-    ("weft-prompts", &["weft-engines", "weft-policy", "weft-tokens", "weft-events", "weft-transport", "weft-service"]),
+    (
+        "weft-prompts",
+        &[
+            "weft-conversations",
+            "weft-engines",
+            "weft-policy",
+            "weft-tokens",
+            "weft-events",
+            "weft-transport",
+            "weft-service",
+        ],
+    ),
     (
         "weft-router",
         &[

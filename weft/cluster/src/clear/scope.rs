@@ -1,5 +1,6 @@
 //! Selects the blocks to clear, and the nodes that have to drop them.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -9,7 +10,7 @@ use weft_types::{BlockHash, Contract, ContractId, NodeId, NodeSpec, Roster, Tena
 use crate::catalog::Catalog;
 use crate::cluster::{Cluster, ClusterArgs, known_node};
 use crate::fault::Fault;
-use crate::prompt::{InputArgs, Prefix, PromptArgs, contracts_of};
+use crate::prompt::{Extent, InputArgs, Prefix, PromptArgs, contracts_of};
 use crate::table::counted;
 
 /// Most blocks of a prompt, with the slots of all tails that they may have: 32 MiB of hashes.
@@ -78,21 +79,28 @@ impl ScopeArgs {
         let (contracts, blocks) = if self.input.is_given() {
             let prompt =
                 PromptArgs { input: self.input.clone(), model: self.model.clone(), tokenizer: self.tokenizer.clone() };
-            let mut hashed = prompt.hash_under(cluster, args, &stored, self.tenant.as_ref().into()).await?;
+            let hashed =
+                prompt.hash_under(cluster, args, &stored, self.tenant.as_ref().into(), Extent::AllTurns).await?;
             let slots = |prefix: &Prefix| prefix.blocks.len() * (1 + prefix.key.hit_rule().slots_per_block());
-            let blocks: usize = hashed.filled()?.iter().map(slots).sum();
+            let blocks: usize = hashed.filled()?.iter().map(slots).max().unwrap_or(0);
             if blocks > BLOCKS_MAX {
                 return Err(Fault::Usage(format!(
                     "the prompt has {blocks} blocks: at most {BLOCKS_MAX} can be cleared in one call"
                 ))
                 .into());
             }
-            for prefix in &mut hashed.prefixes {
+            let mut contracts = Vec::new();
+            let mut blocks = Vec::new();
+            // The turns of a chat have most blocks in common.
+            let mut selected = HashSet::new();
+            for mut prefix in hashed.prefixes.into_iter().filter(|prefix| !prefix.blocks.is_empty()) {
                 prefix.select_tails(0..=prefix.blocks.len());
+                for prefix in prefix.at_all_hosts() {
+                    contracts.extend(Some(prefix.contract.id()).filter(|contract| !contracts.contains(contract)));
+                    blocks.extend(prefix.with_tails().into_iter().filter(|block| selected.insert(*block)));
+                }
             }
-            let filled = hashed.filled()?;
-            let contracts = filled.iter().map(|prefix| prefix.contract.id()).collect();
-            (contracts, Some(filled.iter().flat_map(Prefix::with_tails).collect()))
+            (contracts, Some(blocks))
         } else if let Some(model) = &self.model {
             let keys = stored.keys(&contracts_of(&stored, model)?);
             let mut first: Vec<_> = keys.into_iter().map(|(attached, _)| attached).collect();

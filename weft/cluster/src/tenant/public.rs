@@ -9,7 +9,7 @@ use super::{replace, tenants};
 use crate::cluster::OperatorArgs;
 use crate::confirm::ConfirmArgs;
 use crate::fault::unknown;
-use crate::prompt::{PromptArgs, Salted};
+use crate::prompt::{Extent, PromptArgs, Salted};
 use crate::table::counted;
 
 /// Arguments of `weft tenant group publish`.
@@ -43,7 +43,7 @@ pub(super) async fn publish(PublishArgs { group, name, prompt, operator }: &Publ
     operator
         .with(async |cluster| {
             let roster = cluster.roster().await?;
-            let hashed = prompt.hash(cluster, &operator.cluster, &roster, Salted::Group(group)).await?;
+            let hashed = prompt.hash(cluster, &operator.cluster, &roster, Salted::Group(group), Extent::Likely).await?;
             let blocks = &hashed.only()?.blocks;
             let last = *blocks.last().expect("the one prefix has a block");
             let length = u32::try_from(blocks.len()).unwrap_or(u32::MAX);
