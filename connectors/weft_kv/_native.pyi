@@ -135,6 +135,9 @@ class Lookup:
     def has_room(self) -> bool:
         """Whether the node can take the skipped blocks that it lacks without evicting others."""
     @property
+    def seconds(self) -> float:
+        """How long the answer took: 0 before it, and after the release."""
+    @property
     def tiers(self) -> list[str]:
         """Where each pinned block has come from: ``host``, ``disk``, ``peer`` or ``object``."""
     def copy_into(self, out: Buffer, first: int, count: int) -> int:
@@ -197,6 +200,8 @@ class Client:
         """
     def announce_prompt(self, tag: str, tokens: int, blocks: Iterable[bytes], *, stored: bool) -> None:
         """Announce the prompt of a request with a router's ``tag``. ``stored``: the engine stores its blocks at once."""
+    def announce_prefill(self, tag: str, tokens: int, device: int, loaded: dict[str, int], seconds: float) -> None:
+        """Announce that the engine had some of a prompt's tokens, and loaded others, by tier. Never waits."""
     def announce_response(self, tag: str, blocks: Iterable[bytes]) -> None:
         """Announce that such a request has ended, with the blocks that follow those of its prompt. Never waits."""
     @property

@@ -7,6 +7,7 @@
 mod blocks;
 mod conversations;
 mod log;
+mod report;
 mod socket;
 mod text;
 mod wire;
@@ -25,10 +26,18 @@ pub struct Seed {
 /// All seeds.
 #[must_use]
 pub fn all() -> Vec<Seed> {
-    [blocks::seeds(), conversations::seeds(), log::seeds(), socket::seeds(), text::seeds(), wire::seeds()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        blocks::seeds(),
+        conversations::seeds(),
+        log::seeds(),
+        report::seeds(),
+        socket::seeds(),
+        text::seeds(),
+        wire::seeds(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// Joins pieces, each with a length of two bytes in front.

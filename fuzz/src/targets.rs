@@ -18,6 +18,7 @@ mod manifests;
 mod prompt;
 mod raft;
 mod record;
+mod report;
 mod resp;
 mod rpc;
 mod snapshot;
@@ -50,6 +51,7 @@ pub fn run(target: &str, input: &[u8]) -> bool {
         "prompt" => typed(input, prompt::check),
         "raft" => typed(input, raft::check),
         "record" => typed(input, record::check),
+        "report" => typed(input, report::check),
         "resp" => typed(input, resp::check),
         "rpc" => typed(input, rpc::check),
         "snapshot" => typed(input, snapshot::check),

@@ -1,6 +1,7 @@
 """weft on the testbed: `weft up` without simulated engines."""
 
 import json
+import subprocess
 import urllib.request
 from pathlib import Path
 
@@ -36,6 +37,10 @@ class Cluster(Process):
                 **settings,
             },
         }
+
+    def report(self, *options: str) -> str:
+        """Return the output of `weft report`."""
+        return subprocess.check_output([self._testbed.weft, "report", f"--state={self.state}", *options], text=True)
 
     def pids(self) -> dict[str, int]:
         """Return the running processes by their names."""

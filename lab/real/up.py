@@ -123,6 +123,8 @@ def run(testbed: Testbed, *, once: bool) -> None:
         step(f"chatting about the beginning of {DOCUMENT.name}\n")
         chat = Chat(cluster, testbed.model)
         demonstrate(chat, engines)
+        step("`weft report` on this chat\n")
+        print(cluster.report(), flush=True)
         if once:
             return
         print(f"OpenAI API: {cluster.url}/v1   console: {cluster.console} (its key is in {cluster.log})")

@@ -27,6 +27,7 @@ mod pace;
 mod patience;
 mod peer_drives;
 mod peers;
+mod prefetched;
 mod promote;
 mod recalled;
 mod retrieve;
@@ -154,6 +155,11 @@ impl Fetcher {
             metrics,
             tasks,
         })
+    }
+
+    /// The sources of blocks that have come for no engine's load.
+    pub(crate) fn prefetched(&self) -> &prefetched::Prefetched {
+        &self.flights.prefetched
     }
 
     /// Whether it has a disk, a bucket or peers.

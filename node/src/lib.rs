@@ -25,6 +25,7 @@
 //! - a tenant that has used up its quota makes room for new blocks among its own;
 //! - whatever fails ends in a miss. It costs one deadline, and is then left alone for a while.
 
+mod accounting;
 mod admission;
 mod arenas;
 mod at_rest;

@@ -35,6 +35,7 @@ use self::cluster::Clustered;
 pub use self::error::BindError;
 use self::fabrics::Fabrics;
 use self::told::Told;
+use crate::accounting::Accounting;
 use crate::arenas::balance;
 use crate::at_rest;
 use crate::attached_engines::AttachedEngines;
@@ -161,9 +162,17 @@ impl Node {
         let told = Told::start(&basis, &tiers, clustered.as_ref(), gate);
         Disputes::register(Arc::clone(&told.healing), Arc::clone(&engines), &telemetry.registry);
         let heirs = Heirs::open(&config.state_dir, Arc::clone(&contracts), tiers.clone(), peers);
+        let accounting = Accounting::new(tiers.clone(), config.host_memory, &telemetry.registry);
         match (&clustered, &fabric) {
             (Some(clustered), _) => {
-                clustered.serve(&basis, &tiers, &fetcher, &engines, (&contracts, &heirs, &told), &draining);
+                clustered.serve(
+                    &basis,
+                    &tiers,
+                    &fetcher,
+                    &engines,
+                    (&contracts, &heirs, &told, &accounting),
+                    &draining,
+                );
             }
             (_, Some(fabric)) => fabric.control.serve(Routes::new()),
             _ => {}
@@ -187,13 +196,15 @@ impl Node {
             heirs,
             healing: told.healing,
             conversations: clustered.as_ref().map(|clustered| Arc::clone(&clustered.conversations)).unwrap_or_default(),
+            accounting: Arc::clone(&accounting),
             refusals: Refusals::default(),
             events: followed,
             metrics,
             draining,
             stop: tasks.stop,
         });
-        let admin = Admin::bind(config.admin, telemetry, state::hooks(&shared)).await?;
+        let pages = accounting.pages(clustered.as_ref().map(|clustered| Arc::clone(&clustered.others)));
+        let admin = Admin::bind_with(config.admin, telemetry, state::hooks(&shared), pages, Vec::new()).await?;
         events::list(&shared, &config.engines);
         tasks.tracker.spawn(accept(Arc::clone(&shared), listener, told.caught_up, tasks.tracker.clone()));
         starting.disarm();

@@ -32,6 +32,7 @@ use weft_types::{EndpointId, Incarnation, NodeId};
 
 pub(crate) use self::refusals::Refusals;
 use self::requests::Engine;
+use crate::accounting::Accounting;
 use crate::attached_engines::AttachedEngines;
 use crate::conversations::Conversations;
 use crate::descriptions::Descriptions;
@@ -74,6 +75,7 @@ pub(crate) struct Shared {
     pub(crate) heirs: Arc<Heirs>,
     pub(crate) healing: Arc<Healing>,
     pub(crate) conversations: Arc<Conversations>,
+    pub(crate) accounting: Arc<Accounting>,
     pub(crate) refusals: Refusals,
     pub(crate) events: Events,
     pub(crate) descriptions: Arc<Descriptions>,

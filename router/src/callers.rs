@@ -311,6 +311,11 @@ pub(crate) fn strip_keys(headers: &mut HeaderMap) {
     }
 }
 
+/// Id of the weft key in a request's headers, which is no secret.
+pub(crate) fn key_id(headers: &HeaderMap) -> Option<KeyId> {
+    Some(presented(headers)?.parse::<ApiKey>().ok()?.id().clone())
+}
+
 /// The key in a request's headers; if there are several, a weft key is preferred.
 fn presented(headers: &HeaderMap) -> Option<&str> {
     let bearer = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).map(|value| {

@@ -24,6 +24,7 @@ use weft_service::config::{IdentityFiles, duration};
 use weft_types::{ByteSize, Name};
 
 pub use self::limits::Limits;
+use crate::accounting::ReportConfig;
 use crate::admission::AdmissionConfig;
 use crate::callers::KeysConfig;
 use crate::ext_proc::ExtProcConfig;
@@ -141,6 +142,8 @@ pub struct Config {
     pub admission: AdmissionConfig,
     /// Probes of endpoints, which find out whether each is healthy.
     pub health: HealthConfig,
+    /// What `weft report` calls an application, and the price of its savings.
+    pub report: ReportConfig,
     /// OpenTelemetry traces of requests.
     pub traces: TracesConfig,
     /// The Hugging Face hub, for tests. Default: as the environment says.
@@ -249,6 +252,7 @@ impl Default for Config {
             limits: Limits::default(),
             admission: AdmissionConfig::default(),
             health: HealthConfig::default(),
+            report: ReportConfig::default(),
             traces: TracesConfig::default(),
             hub: None,
         }

@@ -4,6 +4,7 @@
 //!   browser ──► /                 the page; it and its files are part of the program
 //!          ──► /console/state     everything it shows, as JSON; asked again every two seconds
 //!          ──► /explain/{request} one decision
+//!          ──► /console/report    a second page, which shows /report
 //! ```
 //! The console changes nothing; what an operator may change with a key is in `operators`. It shows counts and
 //! fingerprints of prompts, but no text, and neither salts nor keys of tenants. Its cost is bounded: an answer is made
@@ -31,16 +32,20 @@ use crate::gateway::Gateway;
 const FRESH_FOR: Duration = Duration::from_secs(1);
 
 /// Path, media type and content of the page and of its files.
-const FILES: [(&str, &str, &str); 13] = [
+const FILES: [(&str, &str, &str); 17] = [
     ("/", HTML, include_str!("console/console.html")),
     ("/console/ask.js", SCRIPT, include_str!("console/ask.js")),
     ("/console/console.css", "text/css; charset=utf-8", include_str!("console/console.css")),
     ("/console/console.js", SCRIPT, include_str!("console/console.js")),
+    ("/console/curve.js", SCRIPT, include_str!("console/curve.js")),
     ("/console/decisions.js", SCRIPT, include_str!("console/decisions.js")),
     ("/console/dom.js", SCRIPT, include_str!("console/dom.js")),
     ("/console/loom.js", SCRIPT, include_str!("console/loom.js")),
     ("/console/operate.js", SCRIPT, include_str!("console/operate.js")),
     ("/console/prefixes.js", SCRIPT, include_str!("console/prefixes.js")),
+    ("/console/report", HTML, include_str!("console/report.html")),
+    ("/console/report.css", "text/css; charset=utf-8", include_str!("console/report.css")),
+    ("/console/report.js", SCRIPT, include_str!("console/report.js")),
     ("/console/sessions.js", SCRIPT, include_str!("console/sessions.js")),
     ("/console/tenants.js", SCRIPT, include_str!("console/tenants.js")),
     ("/console/tiles.js", SCRIPT, include_str!("console/tiles.js")),
@@ -117,6 +122,7 @@ impl Console {
             "requests": gateway.metrics.by_model.outcomes(),
             "prompt_tokens": prompt_tokens,
             "matched_tokens": matched,
+            "prefills": weft_report::Group::of("", &gateway.accounting.total(), gateway.accounting.price),
             "endpoints": endpoints,
             "endpoints_left_out": (models.endpoints().len() + models.unlisted().len()).saturating_sub(endpoints.len()),
             "tenants": gateway.metrics.tenants.all(),

@@ -404,7 +404,8 @@ impl Drop for Exchange {
             self.given_up();
         }
         let mut record = None;
-        if let Some(sent) = &self.sent {
+        if let Some(sent) = &mut self.sent {
+            sent.close_account(self.outcome);
             let took = sent.at.elapsed();
             if matches!(self.outcome, Outcome::Answered | Outcome::Declined) {
                 self.model.passed_on(took);

@@ -76,6 +76,8 @@ pub(crate) struct Record {
     pub(crate) ended: Option<(Outcome, Duration)>,
     /// How long its session had paused before it; `None`: it goes on from no recorded prompt.
     pub(crate) paused: Option<Duration>,
+    /// How its client has changed what it had sent before.
+    pub(crate) broken: Option<weft_report::Break>,
     /// What its session waits for after it.
     pub(crate) waits: Option<Waiting>,
     /// Whether the engine has said which blocks it made of the prompt; `false` until the answer has ended.
@@ -385,6 +387,7 @@ pub(crate) mod tests {
             status: None,
             ended: None,
             paused: None,
+            broken: None,
             waits: None,
             is_announced: false,
         }

@@ -23,6 +23,7 @@ mod suspects;
 
 use std::future::poll_fn;
 use std::mem::take;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -55,6 +56,7 @@ pub(crate) use self::attempt::{Lines, Routing};
 use self::body::discard;
 pub(crate) use self::head::{LetIn, Visit};
 pub(crate) use self::suspects::Quarantine;
+use crate::accounting::Accounting;
 use crate::admission::Admission;
 use crate::answer::{self, Body};
 use crate::cache_creation::CacheCreation;
@@ -85,6 +87,9 @@ pub(crate) struct Gateway {
     pub(crate) callers: Arc<Callers>,
     pub(crate) cors: Cors,
     pub(crate) admission: Arc<Admission>,
+    pub(crate) accounting: Arc<Accounting>,
+    /// Addresses of the other routers. Without metadata, this one may be among them.
+    pub(crate) other_routers: Mutex<Vec<SocketAddr>>,
     pub(crate) explain: Explain,
     pub(crate) traces: Traces,
     pub(crate) models: ArcSwap<Models>,

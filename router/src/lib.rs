@@ -24,6 +24,7 @@
 //! # Absent on purpose
 //! - persistent state: a router that dies loses what it had in flight, and nothing else.
 
+mod accounting;
 mod admission;
 mod answer;
 mod cache_creation;
@@ -59,6 +60,7 @@ mod traces;
 mod until;
 mod usage;
 
+pub use accounting::ReportConfig;
 pub use admission::{AdmissionConfig, TenantShare};
 pub use callers::{KeyFileError, Keyless, KeysConfig};
 pub use config::{Config, HealthConfig, Limits, ModelConfig};

@@ -6,6 +6,7 @@
 //! best effort: a router that does not answer is left out, and nothing waits for it.
 
 mod methods;
+mod report;
 mod without_metadata;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{info, warn};
 use weft_policy::Load;
+use weft_service::admin::Page;
 use weft_service::run::chain;
 use weft_transport::{Fabric, Routes, Target};
 use weft_types::{EndpointId, Role};
@@ -26,14 +28,14 @@ use self::methods::{
     ComingPrompts, ComingRequest, ComingResponse, InFlight, InFlightRequest, Loads, LoadsResponse, PauseEvents,
     PausesRequest, PausesResponse,
 };
+pub(crate) use self::report::report_pages;
 use self::without_metadata::AdminLink;
-pub(crate) use self::without_metadata::page;
 use crate::gateway::Gateway;
 use crate::server::settled;
 
 /// Polling interval: few requests come in between, and a handful of routers cost a thousandth of a core.
 const EVERY: Duration = Duration::from_millis(100);
-/// Every so many polls, it is also asked for pauses: once a second.
+/// Every so many polls, it is also asked for pauses and turns: once a second.
 const PAUSES_EVERY: u32 = 10;
 /// Polling interval for a router that does not answer.
 const EVERY_UNANSWERED: Duration = Duration::from_secs(1);
@@ -41,6 +43,11 @@ const WITHIN: Duration = Duration::from_millis(500);
 
 /// Time between two lookups of the other routers' names.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// What other routers ask for on the admin port, if there is no metadata.
+pub(crate) fn pages(gateway: &Arc<Gateway>) -> impl Iterator<Item = Page> + use<> {
+    report::pages(&gateway.accounting).into_iter().chain([without_metadata::page(gateway)])
+}
 
 /// Serves this router's requests in flight to others, and polls the routers that `names` stand for, until `stop`. This
 /// router may be among them, so that all can have the same list. `fabric`: `None` without metadata.
@@ -68,7 +75,7 @@ pub(crate) fn follow(fabric: Option<Fabric>, names: &[String], gateway: &Arc<Gat
                     prompts.sessions.as_ref().map(|known| known.events_after(after)).unwrap_or_default();
                 async move { Ok(PausesResponse { events, next }) }
             });
-        fabric.serve(routes);
+        fabric.serve(report::routes(routes, &gateway.accounting));
     }
     if !names.is_empty() {
         let finding = find(fabric, names.to_vec(), Arc::clone(gateway));
@@ -113,10 +120,7 @@ async fn find(fabric: Option<Fabric>, names: Vec<String>, gateway: Arc<Gateway>)
         polled.retain(|addr, _| stood_for.iter().any(|addrs| addrs.contains(addr)));
         for addr in stood_for.iter().flatten().copied() {
             polled.entry(addr).or_insert_with(|| {
-                let link = match &fabric {
-                    Some(fabric) => Link::Fabric(fabric.clone(), Target { addr, role: Role::Router, name: None }),
-                    None => Link::Admin(AdminLink::new(&gateway, addr)),
-                };
+                let link = Link::to(addr, fabric.as_ref(), &gateway);
                 let number = numbers.next().expect("there are more numbers than routers");
                 let other = Other {
                     number,
@@ -131,6 +135,7 @@ async fn find(fabric: Option<Fabric>, names: Vec<String>, gateway: Arc<Gateway>)
                 stop.drop_guard()
             });
         }
+        *gateway.other_routers.lock() = polled.keys().copied().collect();
     }
 }
 
@@ -156,6 +161,13 @@ struct Told {
 }
 
 impl Link {
+    fn to(addr: SocketAddr, fabric: Option<&Fabric>, gateway: &Arc<Gateway>) -> Self {
+        match fabric {
+            Some(fabric) => Self::Fabric(fabric.clone(), Target { addr, role: Role::Router, name: None }),
+            None => Self::Admin(AdminLink::new(gateway, addr)),
+        }
+    }
+
     /// Polls the other router. `Ok(None)`: it is this router itself. `coming_after`: number for [`ComingRequest`].
     /// `pauses_after`: also asks for the pauses after this number.
     async fn ask(&mut self, coming_after: u64, pauses_after: Option<u64>) -> Result<Option<Told>, String> {
@@ -200,6 +212,7 @@ impl Other {
         let mut ticks = interval(EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut polls = 0_u32;
+        let mut heard_of_turns = 0;
         loop {
             ticks.tick().await;
             let pauses_after = polls.is_multiple_of(PAUSES_EVERY).then_some(self.heard_of_pauses);
@@ -233,6 +246,12 @@ impl Other {
                 info!(addr = %self.addr, "another router answers: its requests in flight are taken into account");
             }
             self.set_in_flight(in_flight);
+            if in_flight.and(pauses_after).is_some()
+                && let Some(list) = link.turns(heard_of_turns).await
+            {
+                heard_of_turns = list.next;
+                self.gateway.accounting.turns.add_remote(list);
+            }
             polls = polls.wrapping_add(1);
         }
     }

@@ -159,8 +159,9 @@ impl Router {
         let mut pages = console::pages(&config.name, &gateway, followed, !config.admin_keys.is_empty());
         pages.extend([explain(&gateway), started(&gateway), trace(&gateway)]);
         if metadata.is_none() && !config.routers.is_empty() {
-            pages.push(other_routers::page(&gateway));
+            pages.extend(other_routers::pages(&gateway));
         }
+        pages.extend(other_routers::report_pages(metadata.as_ref().map(|metadata| metadata.fabric.clone()), &gateway));
         let actions = operators::actions(&config.admin_keys, &gateway);
         let admin = Admin::bind_with(
             config.admin,

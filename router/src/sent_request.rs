@@ -4,6 +4,7 @@
 //! The request's path works with this. `weft explain`, the console and traces show a [`Record`], which gets from here
 //! what is final: the endpoints that were picked, the first token, the engine's counts, and the end.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
@@ -15,8 +16,9 @@ use weft_prompts::fingerprints::Fingerprints;
 use weft_prompts::keeper::StoredPrompt;
 use weft_prompts::prompt::{FoundBy, HandedOver};
 use weft_prompts::tracker::Tracked;
-use weft_types::{EndpointId, IndexKey, TenantId};
+use weft_types::{EndpointId, IndexKey, RequestTag, TenantId};
 
+use crate::accounting::{Account, Accounting, Ended};
 use crate::cache_creation::{self, CacheCreation};
 use crate::explain::{Attempt, Entry, Explain, Record, Waiting};
 use crate::prompt_summary::{PromptSummary, scaled};
@@ -38,6 +40,8 @@ pub(crate) struct SentRequest {
     /// The engine's own counts.
     pub(crate) usage: Option<Usage>,
     pub(crate) record: Entry,
+    /// Its part of the report, and where that goes; `None`: it has no prompt.
+    pub(crate) account: Option<(Account, Arc<Accounting>)>,
 }
 
 /// An endpoint that a request was sent to, and what was expected there.
@@ -55,6 +59,8 @@ pub(crate) struct SentTo {
     pub(crate) took: Duration,
     /// The prompt at the endpoint's node; `None`: there is no node.
     pub(crate) tracked: Option<Tracked>,
+    /// The name under which that node knows the request.
+    pub(crate) tag: Option<RequestTag>,
     /// Whether it did not answer the request.
     pub(crate) has_failed: bool,
 }
@@ -71,6 +77,7 @@ impl SentRequest {
             ttft: None,
             usage: None,
             record: explain.keep(record),
+            account: None,
         }
     }
 
@@ -146,6 +153,17 @@ impl SentRequest {
         record.loaded_tokens = self.loaded_tokens();
     }
 
+    /// Counts it for the report, once it has ended.
+    pub(crate) fn close_account(&mut self, outcome: Outcome) {
+        let Some((account, accounting)) = self.account.take() else { return };
+        let was_answered = self.ttft.is_some() || outcome == Outcome::Answered;
+        // What another engine has just computed for it is no hit.
+        let is_own = self.handed_over.is_none();
+        let usage = self.usage.map(|usage| Usage { cached_tokens: usage.cached_tokens.filter(|_| is_own), ..usage });
+        accounting
+            .add(Ended { account, usage, was_answered }, self.to.tag.filter(|_| is_own).zip(self.to.tracked.take()));
+    }
+
     /// The request has ended, so long after its body had arrived. Returns what is shown of it.
     pub(crate) fn ended(&self, outcome: Outcome, took: Duration) -> MutexGuard<'_, Record> {
         let mut record = self.record.lock();
@@ -210,8 +228,6 @@ impl SentRequest {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::sync::Arc;
-
     use parking_lot::Mutex;
     use weft_types::BlockSize;
 
@@ -229,6 +245,7 @@ pub(crate) mod tests {
             last_block: None,
             took: Duration::ZERO,
             tracked: None,
+            tag: None,
             has_failed: false,
         };
         SentRequest {
@@ -240,6 +257,7 @@ pub(crate) mod tests {
             ttft: None,
             usage: None,
             record: Arc::new(Mutex::new(record("r"))),
+            account: None,
         }
     }
 

@@ -18,7 +18,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Path, State};
+use axum::extract::{Path, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -42,7 +42,7 @@ pub struct Hooks {
 pub struct Page {
     /// Path. One segment may be a parameter in braces: `/explain/{request}`.
     pub path: &'static str,
-    /// Called with the value of the parameter, or with an empty string if the path has none. `None` becomes a 404.
+    /// Called with the value of the parameter, or with the query if the path has none. `None` becomes a 404.
     pub answer: Arc<PageHandler>,
 }
 
@@ -61,6 +61,8 @@ pub enum Content {
         /// Contents of the file.
         text: &'static str,
     },
+    /// The query is wrong, for this reason: 400.
+    Refused(String),
     /// Not available yet, for this reason: 503.
     Unready(String),
 }
@@ -151,7 +153,10 @@ impl Admin {
         let listener = TcpListener::bind(addr).await.map_err(error)?;
         let addr = listener.local_addr().map_err(error)?;
         let role = pages.into_iter().fold(Router::new(), |routes, Page { path, answer }| {
-            routes.route(path, get(async move |name: Option<Path<String>>| page(answer, name).await))
+            routes.route(
+                path,
+                get(async move |name: Option<Path<String>>, query: RawQuery| page(answer, name, query).await),
+            )
         });
         let role = actions.into_iter().fold(role, |routes, Action { path, act }| {
             routes
@@ -198,8 +203,8 @@ fn unready(reason: &str) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response()
 }
 
-async fn page(answer: Arc<PageHandler>, name: Option<Path<String>>) -> Response {
-    match (*answer)(name.map(|Path(name)| name).unwrap_or_default()).await {
+async fn page(answer: Arc<PageHandler>, name: Option<Path<String>>, RawQuery(query): RawQuery) -> Response {
+    match (*answer)(name.map(|Path(name)| name).or(query).unwrap_or_default()).await {
         Some(Content::Json(facts)) => axum::Json(facts).into_response(),
         Some(Content::File { media_type, text }) => {
             let headers = [
@@ -210,6 +215,7 @@ async fn page(answer: Arc<PageHandler>, name: Option<Path<String>>) -> Response 
             ];
             (headers, text).into_response()
         }
+        Some(Content::Refused(reason)) => (StatusCode::BAD_REQUEST, format!("{reason}\n")).into_response(),
         Some(Content::Unready(reason)) => unready(&reason),
         None => (StatusCode::NOT_FOUND, "no record of it here, or no longer\n").into_response(),
     }

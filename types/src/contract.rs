@@ -160,6 +160,13 @@ impl Contract {
         })
     }
 
+    /// Number of GPUs of an engine: one for each rank on each of its hosts.
+    #[must_use]
+    pub fn gpus(&self) -> u32 {
+        let ranks: usize = self.parts.iter().map(|part| part.ranks.len()).sum();
+        (ranks.max(1) * (1 + self.further_hosts().count())) as u32
+    }
+
     /// Checks that `offered` matches this, the agreed contract. Aliases are not compared, since they are merged. An
     /// empty digest matches any other.
     ///

@@ -4,6 +4,7 @@ use crate::admin_key::AdminKeyArgs;
 use crate::config::ConfigCommand;
 use crate::explain::ExplainArgs;
 use crate::prepare::PrepareArgs;
+use crate::report::ReportArgs;
 use crate::router::RouterArgs;
 use crate::top::TopArgs;
 
@@ -26,6 +27,8 @@ pub(crate) enum Command {
     #[cfg(not(feature = "cluster"))]
     #[command(external_subcommand)]
     Absent(Vec<String>),
+    /// Show what the cache saves, why the rest is computed, and what would save more.
+    Report(ReportArgs),
     /// Watch the routers live: what is saved, tiers, engines, and the last routing decisions with their reasons.
     Top(TopArgs),
     /// Show why a router sent a request to its engine, how the request ended, and why a part of its prompt was not

@@ -7,6 +7,7 @@ mod config;
 mod explain;
 mod lab;
 mod prepare;
+mod report;
 mod router;
 mod top;
 
@@ -57,6 +58,7 @@ async fn run_command(command: Command) -> ExitCode {
         #[cfg(not(feature = "cluster"))]
         Command::Absent(words) => Err(absent(&words)),
         Command::Top(args) => top::run(&args).await,
+        Command::Report(args) => report::run(&args).await,
         Command::Explain(args) => explain::run(&args).await,
         Command::AdminKey(args) => {
             admin_key::run(&args);

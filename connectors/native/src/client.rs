@@ -1,5 +1,6 @@
 //! An engine's connection to the node daemon of its host.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -321,6 +322,18 @@ impl Client {
             client.announce_response(tag, &hashes::from_python(blocks)?);
         }
         Ok(())
+    }
+
+    /// Announces that the engine had some of a prompt's `tokens` on its `device`, and `loaded` others, by tier, in so many
+    /// `seconds`. Never waits.
+    fn announce_prefill(&self, tag: &str, tokens: u32, device: u32, loaded: BTreeMap<String, u32>, seconds: f64) {
+        let loaded = ["host", "disk", "peer", "object"].map(|tier| loaded.get(tier).copied().unwrap_or(0));
+        if let Some(client) = self.if_attached() {
+            client.announce_prefill(
+                tag.parse().ok(),
+                weft_types::PrefillCounts { tokens, device, loaded, load_us: (seconds * 1e6) as u32 },
+            );
+        }
     }
 
     /// Reports how many prompt tokens per second the engine computes. Never waits.

@@ -22,6 +22,7 @@ pub(crate) struct Lookup {
     answer: Arc<PendingBlocks>,
     task: Option<AbortHandle>,
     block_bytes: usize,
+    begun: Instant,
 }
 
 /// The node's answer, which a task fills in.
@@ -34,6 +35,7 @@ pub(crate) struct PendingBlocks {
 #[derive(Default)]
 struct State {
     done: bool,
+    answered_at: Option<Instant>,
     /// Copies that are still running share them.
     blocks: Vec<Arc<LoadedBlock>>,
     /// Only pinned: ranks look up their own slots.
@@ -49,7 +51,15 @@ impl PendingBlocks {
         let blocks = blocks.into_iter().map(Arc::new).collect();
         let mut state = self.state.lock();
         if !state.done {
-            *state = State { done: true, blocks, _tails: tails, matched, stored, has_room };
+            *state = State {
+                done: true,
+                answered_at: Some(Instant::now()),
+                blocks,
+                _tails: tails,
+                matched,
+                stored,
+                has_room,
+            };
             self.answered.notify_all();
         }
     }
@@ -57,7 +67,7 @@ impl PendingBlocks {
 
 impl Lookup {
     pub(crate) fn new(answer: Arc<PendingBlocks>, task: Option<AbortHandle>, block_bytes: usize) -> Self {
-        Self { answer, task, block_bytes }
+        Self { answer, task, block_bytes, begun: Instant::now() }
     }
 }
 
@@ -101,6 +111,12 @@ impl Lookup {
     #[getter]
     fn has_room(&self) -> bool {
         self.answer.state.lock().has_room
+    }
+
+    /// How long the answer took: 0 before it, and after the release.
+    #[getter]
+    fn seconds(&self) -> f64 {
+        self.answer.state.lock().answered_at.map_or(0.0, |at| (at - self.begun).as_secs_f64())
     }
 
     /// Where each pinned block has come from.

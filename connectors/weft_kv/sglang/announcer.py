@@ -1,13 +1,12 @@
 """Tells the node which pages SGLang makes of a request that a router has tagged. Routers find the next turn by them.
 
-The tag ends the request's routing key or, for ``/v1/responses``, its ID. This runs in the scheduler's thread, and never waits.
+This runs in the scheduler's thread, and never waits.
 """
 
 # ruff: noqa: ANN401 - SGLang has no types here
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Any, Final
 
 from sglang.srt.mem_cache import radix_cache
@@ -15,12 +14,11 @@ from sglang.srt.mem_cache import radix_cache
 from weft_kv.sglang.log import logger
 from weft_kv.sglang.page_names import names_of
 from weft_kv.sglang.pools import KV
+from weft_kv.sglang.prefills import Prefills, tag_of
 
 if TYPE_CHECKING:
     from weft_kv.sglang.hooks import Hooks
     from weft_kv.sglang.session import Session
-
-TAGGED: Final = re.compile(r"(?:weft|resp)_\w*([0-9a-f]{32})", re.ASCII)
 
 FINISHING: Final = ("cache_finished_req", "checkpoint")
 """The method of SGLang's cache that gets a request when it has finished: in 0.5, and in 1.0."""
@@ -29,14 +27,17 @@ FINISHING: Final = ("cache_finished_req", "checkpoint")
 class Announcer:
     """Announces the requests of an engine, in its first rank."""
 
-    def __init__(self, scheduler: Any, session: Session, hooks: Hooks, *, names_pairs: bool) -> None:
+    def __init__(self, scheduler: Any, session: Session, hooks: Hooks, prefills: Prefills, *, names_pairs: bool) -> None:
         cache = scheduler.tree_cache
         self._session = session
+        self._prefills = prefills
         self._names_pairs = names_pairs
         self._writes_through = getattr(getattr(cache, "cache_controller", None), "write_policy", None) == "write_through"
         self._has_failed = False
         self._arrived: Any = None
         hooks.add(scheduler, "_prefetch_kvcache", after=self._announce_prompt)
+        if session.is_first:
+            hooks.add(scheduler, "run_batch", before=self._announce_prefills)
         finishing = next((name for name in FINISHING if hasattr(cache, name)), None)
         self._sees_ends = finishing is not None
         if finishing:
@@ -50,18 +51,21 @@ class Announcer:
         request, self._arrived = self._arrived, None
         if request is None:
             return
-        names = (getattr(request, "routing_key", None), request.rid)
-        found = next(filter(None, (TAGGED.fullmatch(name) for name in names if isinstance(name, str))), None)
-        access = self._session.access(wait=False) if found else None
-        if found and access and (blocks := self._blocks(request, request.origin_input_ids, access.revision)) is not None:
+        tag = tag_of(request)
+        access = self._session.access(wait=False) if tag else None
+        if access and (blocks := self._blocks(request, request.origin_input_ids, access.revision)) is not None:
             # SGLang does not store pages again that it has itself, even if the node has evicted them.
             on_device = request.prefix_len if hasattr(request, "prefix_len") else len(request.prefix_indices)
             is_stored = self._writes_through and not on_device and not request.host_hit_length
-            access.client.announce_prompt(found[1], len(request.origin_input_ids), blocks, stored=is_stored)
+            access.client.announce_prompt(tag, len(request.origin_input_ids), blocks, stored=is_stored)
             if self._sees_ends:
-                request.weft_announced = (found[1], len(blocks), access)
+                request.weft_announced = (tag, len(blocks), access)
             else:
-                access.client.announce_response(found[1], [])
+                access.client.announce_response(tag, [])
+
+    def _announce_prefills(self, batch: Any, *_others: Any) -> None:
+        if batch.forward_mode.is_extend() and (access := self._session.access(wait=False)):
+            self._prefills.announce(access.client, batch)
 
     def _before_caching(self, request: Any, *_others: Any) -> None:
         if getattr(request, "weft_announced", None) and request.finished():

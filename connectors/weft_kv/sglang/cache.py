@@ -13,6 +13,7 @@ from weft_kv.misses import Misses
 from weft_kv.sglang.longest_prefix import find_end
 from weft_kv.sglang.pages import Pages
 from weft_kv.sglang.pools import KV
+from weft_kv.sglang.prefills import Prefills
 from weft_kv.sglang.session import Session
 
 
@@ -21,6 +22,7 @@ class Cache:
 
     def __init__(self, session: Session) -> None:
         self.session = session
+        self.prefills = Prefills(session.shapes[KV].page_size)
         self._misses = Misses(session.shapes[KV].page_size)
         self._last_loads: dict[Pages, tuple[list[str], torch.Tensor, int]] = {}
         """SGLang asks for the other pools of a group right after their source, with which they have been loaded."""
@@ -31,7 +33,10 @@ class Cache:
         if access is None:
             return PoolTransferResult.empty()
         block = self.session.pages[KV]
-        found = {block: block.find(keys, access.revision, access.client)}
+        begun = time.monotonic()
+        tiers = block.tiers(keys, access.revision, access.client)
+        self.prefills.add_lookup(tiers, time.monotonic() - begun)
+        found = {block: len(tiers)}
         self._misses.missed(keys[found[block] :])
         windows: dict[Pages, int] = {}
         needed = {KV: block}
@@ -68,7 +73,9 @@ class Cache:
         last = self._last_loads.get(pages) if source != name else None
         if last and last[0] == keys and last[1] is indices:
             return last[2]
+        begun = time.monotonic()
         loaded = pages.load(keys, indices, access.revision)
+        self.prefills.add_load(loaded if name == KV else 0, time.monotonic() - begun)
         if source == name:
             self._last_loads[pages] = (keys, indices, loaded)
         if name == KV:

@@ -54,14 +54,18 @@ class Pages:
         is_fp8 = str(self._cache_type).startswith("torch.float8") and pool is self.pools[0]
         return self._cache_type if is_fp8 and type(pool).__name__ == "MHATokenToKVPoolHost" else pool.dtype
 
-    def find(self, keys: list[str], revision: str | None, client: Client | None = None) -> int:
+    def find(self, keys: list[str], revision: str | None) -> int:
         """Count the leading pages that the node has, after it fetched what other nodes have."""
+        return len(self.tiers(keys, revision, self.client))
+
+    def tiers(self, keys: list[str], revision: str | None, client: Client) -> list[str]:
+        """Return where each of these pages has come from."""
         if not keys:
-            return 0
-        lookup = (client or self.client).lookup(self.hashes(keys, revision), self._settings.load_deadline)
+            return []
+        lookup = client.lookup(self.hashes(keys, revision), self._settings.load_deadline)
         try:
             lookup.wait(math.inf)
-            return len(lookup) // self._width
+            return lookup.tiers[self._width - 1 :: self._width]
         finally:
             lookup.release()
 

@@ -197,7 +197,7 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         session = Session(self._config, settings, self._pools, engine, ranks, weights, self.counts)
         self._cache = Cache(session)
         if self._observer:
-            announcer = Announcer(self._scheduler, session, self._hooks, names_pairs=engine.names_pairs)
+            announcer = Announcer(self._scheduler, session, self._hooks, self._cache.prefills, names_pairs=engine.names_pairs)
             if session.is_first:
                 Detours(self._scheduler, session, self._hooks, names_pairs=engine.names_pairs)
 

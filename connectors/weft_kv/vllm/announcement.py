@@ -6,11 +6,20 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Self
 
 if TYPE_CHECKING:
+    from vllm.v1.request import Request
+
     from weft_kv._native import Client
     from weft_kv.vllm.prefix import Prefix
 
 TAG: Final = "weft_tag"
 """Member of a request's ``kv_transfer_params``."""
+
+
+def tag_of(request: Request) -> str | None:
+    """Return the tag of a request, if it has one."""
+    tag = (request.kv_transfer_params or {}).get(TAG)
+    # A client may have sent anything here, and half of a surrogate pair cannot be passed on.
+    return tag if isinstance(tag, str) and tag.isascii() else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,9 +35,7 @@ class Announcement:
     def of_prompt(cls, client: Client, prefix: Prefix, *, is_saved: bool) -> Self | None:
         """Announce the prompt of a request, if it has a tag."""
         request = prefix.request
-        tag = (request.kv_transfer_params or {}).get(TAG)
-        # A client may have sent anything here, and half of a surrogate pair cannot be passed on.
-        if not isinstance(tag, str) or not tag.isascii():
+        if (tag := tag_of(request)) is None:
             return None
         blocks = prefix.complete(request.num_prompt_tokens)
         client.announce_prompt(tag, request.num_prompt_tokens, prefix.first(blocks), stored=is_saved)

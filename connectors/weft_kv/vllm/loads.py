@@ -20,6 +20,7 @@ from weft_kv.vllm.held_pages import HeldPages
 from weft_kv.vllm.lookups import PromptLookup
 from weft_kv.vllm.orders import LoadOrder, Outcome
 from weft_kv.vllm.plan import Plan
+from weft_kv.vllm.prefills import Prefills
 from weft_kv.vllm.prefix import Prefix
 from weft_kv.vllm.request_queue import is_loading
 from weft_kv.vllm.transfers import PagedPrefix
@@ -28,10 +29,11 @@ from weft_kv.vllm.transfers import PagedPrefix
 class Loads:
     """The loads of one engine."""
 
-    def __init__(self, plan: Plan, cache: KVCacheManager, held: HeldPages) -> None:
+    def __init__(self, plan: Plan, cache: KVCacheManager, held: HeldPages, prefills: Prefills) -> None:
         self._plan = plan
         self._cache = cache
         self._held = held
+        self._prefills = prefills
         self.loaded_tokens: Counter[str] = Counter()
         """By tier, of the loads that have ended."""
 
@@ -65,13 +67,16 @@ class Loads:
             return counts
 
         def ended(outcomes: list[Outcome]) -> int:
+            seconds = found.lookup.seconds + max(outcome.seconds for outcome in outcomes)
             found.lookup.release()
             valid_tokens = tokens.stop
             if rest or not all(outcome.is_done for outcome in outcomes):
                 arrived = min(outcome.loaded_blocks for outcome in outcomes) if self._plan.is_divisible else 0
                 valid_tokens = (first_block + arrived) * size if arrived else 0
                 failed()
-            self.loaded_tokens += by_tier(valid_tokens)
+            loaded = by_tier(valid_tokens)
+            self.loaded_tokens += loaded
+            self._prefills.add_load(request, loaded, seconds)
             return valid_tokens
 
         # Other requests can share any page with full attention, but windows and states only where the load ends. vLLM keeps

@@ -83,6 +83,8 @@ class Outcome:
     loaded_blocks: int = 0
     """Leading blocks of a load's first transfer that have arrived."""
     comparison: Comparison | None = None
+    seconds: float = 0.0
+    """Time of a load's copies."""
 
 
 @dataclass(slots=True)

@@ -23,6 +23,7 @@ from weft_kv.vllm.lookups import Lookups
 from weft_kv.vllm.orders import Orders
 from weft_kv.vllm.origins import Origins
 from weft_kv.vllm.plan import Plan
+from weft_kv.vllm.prefills import Prefills
 from weft_kv.vllm.prefix import Prefix
 from weft_kv.vllm.probes import Probe, Probes
 from weft_kv.vllm.request_queue import RequestQueue
@@ -58,7 +59,8 @@ class SchedulerHalf:
         self.queue = queue
         self.held = held
         self.lookups = Lookups(self.client, settings.load_deadline, shares_prefixes=plan.is_divisible and cache.enable_caching)
-        self.loads = Loads(plan, cache, held)
+        self._prefills = Prefills(self.client)
+        self.loads = Loads(plan, cache, held, self._prefills)
         self._saves = Saves(origins, plan, cache, held, write_backs.backed)
         self.write_backs = write_backs
         self.probes = probes
@@ -121,7 +123,10 @@ class SchedulerHalf:
         self._lacks_pages = False
         if not tokens:
             self.held.release(request)
-        if (tracked := self._requests.get(request.request_id)) is None:
+        tracked = self._requests.get(request.request_id)
+        if self.probes.of(request) is None:
+            self._prefills.add(request, tracked.prefix.owner if tracked and tracked.prefix else b"")
+        if tracked is None:
             return
         found = self.lookups.take(request)
         if found is not None and tracked.prefix is not None:
@@ -163,6 +168,7 @@ class SchedulerHalf:
         self._lacks_pages = False
         self.write_backs.order(step.num_scheduled_tokens, step.total_num_scheduled_tokens)
         if step.total_num_scheduled_tokens:
+            self._prefills.announce(step)
             self._order_saves(step)
         orders = self.held.take_orders()
         orders.idle = not self.queue.running
@@ -179,6 +185,7 @@ class SchedulerHalf:
         """A request ends."""
         self.probes.finished(request)
         self._prefixes.finished(request)
+        self._prefills.forget(request)
         self._forget(request)
 
     def _forget(self, request: Request) -> None:

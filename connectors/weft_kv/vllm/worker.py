@@ -7,6 +7,7 @@ engine's steps. The scheduler keeps the pages of an order until all ranks have e
 from __future__ import annotations
 
 import logging
+import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import CancelledError
@@ -102,22 +103,24 @@ class WorkerHalf:
 
     def _load(self, order: LoadOrder, permit: Permit, lookups: list[Lookup], ready: torch.cuda.Event | None) -> Iterator[bool]:
         """Load batch by batch. Other loads take turns with it, so that none waits for a large one or a slow fetch."""
-        done = [0] * len(lookups)
+        done, seconds = [0] * len(lookups), 0.0
         with self._attempt("load"):
             while not permit.revoked and not all(lookup.wait(LOOKUP_WAIT) for lookup in lookups):
                 yield True
             for number, (transfer, lookup) in enumerate(zip(order.transfers, lookups, strict=True)):
                 batches = self._copies(transfer).load(lookup, transfer, ready)
                 while True:
+                    begun = time.monotonic()
                     with permit:
                         slots = next(batches, 0)
+                    seconds += time.monotonic() - begun
                     done[number] += slots
                     if not slots or done[number] == self._slots(transfer):
                         break
                     yield True
-        self._end_load(order, lookups, done)
+        self._end_load(order, lookups, done, seconds)
 
-    def _end_load(self, order: LoadOrder, lookups: list[Lookup], done: list[int]) -> None:
+    def _end_load(self, order: LoadOrder, lookups: list[Lookup], done: list[int], seconds: float = 0.0) -> None:
         """End a load, with so many leading slots of each transfer."""
         for lookup in lookups:
             lookup.release()
@@ -126,7 +129,7 @@ class WorkerHalf:
             self.counts["loaded"] += len(transfer.pages_from(0)) - missing
             self.counts["failed"] += missing
         is_done = done == list(map(self._slots, order.transfers))
-        self.orders.end(Outcome(order.number, is_done, loaded_blocks=done[0] if done else 0))
+        self.orders.end(Outcome(order.number, is_done, loaded_blocks=done[0] if done else 0, seconds=seconds))
 
     def _save(self, order: SaveOrder, permit: Permit, ready: torch.cuda.Event | None) -> None:
         if permit.revoked:

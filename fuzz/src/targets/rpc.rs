@@ -74,6 +74,8 @@ pub(super) fn check(input: (u8, &[u8])) {
         FollowConversations::ID => both::<FollowConversations>(bytes),
         FindConversation::ID => both::<FindConversation>(bytes),
         weft_conversations::AskCues::ID => both::<weft_conversations::AskCues>(bytes),
+        weft_report::AskPrefills::ID => both::<weft_report::AskPrefills>(bytes),
+        weft_report::AskExcerpt::ID => both::<weft_report::AskExcerpt>(bytes),
         AskStored::ID => both::<AskStored>(bytes),
         AskFetchSpeed::ID => both::<AskFetchSpeed>(bytes),
         CheckRails::ID => both::<CheckRails>(bytes),

@@ -285,8 +285,11 @@ impl Sequence {
         }
         let mut loaded = Loaded::default();
         let first = self.missing.start;
+        let mut took = Duration::ZERO;
         if !self.missing.is_empty() {
+            let begun = Instant::now();
             loaded = self.engine.load(self.owner, &self.blocks[..self.missing.end], first).await?;
+            took = begun.elapsed();
             self.place.loaded(first..first + loaded.sources.len());
         }
         let cached = self.place.reach(1).await;
@@ -296,6 +299,9 @@ impl Sequence {
         sources.extend(used.map(|source| Source::Loaded(*source)));
         self.usage = Usage::of_prompt(self.prompt_tokens, self.engine.block_tokens(), &sources, loaded.verified_bytes);
         self.engine.metrics.first_token(&self.usage, self.arrived.elapsed().as_secs_f64());
+        if let Some(node) = &self.engine.node {
+            node.of(self.owner).announce_prefill(self.tag, self.usage.counts(took));
+        }
         self.store_prompt(sources.len(), &loaded);
         Ok(())
     }

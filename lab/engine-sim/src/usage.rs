@@ -3,9 +3,11 @@
 //! It has OpenAI's fields, vLLM's `prompt_tokens_details.cached_tokens`, and the extension `weft`: the prompt's tokens
 //! by source, which add up to `prompt_tokens`, and the bytes that were loaded and verified.
 
+use std::time::Duration;
+
 use serde::Serialize;
 use weft_node_client::LoadSource;
-use weft_types::WeftUsage;
+use weft_types::{PrefillCounts, WeftUsage};
 
 /// Source of a block of the prompt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,6 +58,14 @@ impl Usage {
     pub(crate) fn tokens(&self, source: Source) -> u64 {
         let mut weft = self.weft;
         *tokens_of(&mut weft, source)
+    }
+
+    /// What a connector tells its node, after a lookup that `took` so long.
+    pub(crate) fn counts(&self, took: Duration) -> PrefillCounts {
+        let WeftUsage { device, host, disk, object, peer, .. } = self.weft;
+        let loaded = [host, disk, peer, object].map(|tokens| tokens as u32);
+        let load_us = if loaded == [0; 4] { 0 } else { u32::try_from(took.as_micros()).unwrap_or(u32::MAX) };
+        PrefillCounts { tokens: self.prompt_tokens as u32, device: device as u32, loaded, load_us }
     }
 
     /// Tokens that were not computed.

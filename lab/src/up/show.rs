@@ -4,6 +4,8 @@ use std::io::Write;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use weft_command::report;
+use weft_report::Query;
 use weft_tokens::ModelFiles;
 use weft_types::BlockSize;
 
@@ -63,6 +65,10 @@ pub(super) async fn replay(
     let picture = args.state.join("ttft.svg");
     plot::ttft(&columns, Some(args.prefill), &picture)?;
     println!("picture: {}\n", picture.display());
+    step("`weft report` on the last replay");
+    let query = Query::default();
+    let findings = report::findings(&plan.admin_url("router", 1), query.span).await?;
+    println!("\n{}", report::text(&weft_report::Report::of(&findings, &query)));
     let failed: u64 = reports.iter().map(|(_, report)| report.failed()).sum();
     if failed > 0 {
         let what = format!(

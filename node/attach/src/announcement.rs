@@ -1,7 +1,7 @@
-//! What an engine says of the requests that routers have tagged: the blocks that it makes of them (docs/adr/0049).
+//! What an engine says of its requests: the blocks that it makes of them (docs/adr/0049), and their hits (docs/adr/0065).
 
 use serde::{Deserialize, Serialize};
-use weft_types::{BlockHash, RequestTag};
+use weft_types::{BlockHash, Owner, PrefillCounts, RequestTag};
 
 use crate::hashes;
 
@@ -27,4 +27,15 @@ pub struct AnnounceResponse {
     /// The blocks after those of the prompt.
     #[serde(with = "hashes")]
     pub blocks: Vec<BlockHash>,
+}
+
+/// The engine begins to compute a prompt, with or without a tag. Sent only to nodes of [`crate::VERSION`] 8 or later.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AnnouncePrefill {
+    /// The router's tag.
+    pub tag: Option<RequestTag>,
+    /// Owner of its blocks.
+    pub owner: Owner,
+    /// Where its tokens come from.
+    pub counts: PrefillCounts,
 }

@@ -48,7 +48,7 @@ mod region;
 mod socket;
 mod verdicts;
 
-pub use announcement::{AnnouncePrompt, AnnounceResponse};
+pub use announcement::{AnnouncePrefill, AnnouncePrompt, AnnounceResponse};
 pub use backing::{Back, Recall, Withdraw};
 pub use description::{Describe, Described, DescribedRow, Description, InTiers};
 pub use frame::{Frame, FrameError, FrameReader, FrameWriter, recv_with_descriptors, send_with_descriptors};

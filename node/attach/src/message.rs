@@ -15,7 +15,7 @@
 //! | [`Describe`] | [`Described`] |
 //! | [`Release`], [`Touch`], [`DeviceChanged`], [`Replace`], [`Prefill`], [`Revise`], [`Counts`], [`Mismatch`] | none |
 //! | [`Identify`] | [`Identified`], without a call number |
-//! | [`AnnouncePrompt`], [`AnnounceResponse`], [`Profile`], [`Back`], [`Withdraw`], [`Checked`] | none |
+//! | [`AnnouncePrompt`], [`AnnouncePrefill`], [`AnnounceResponse`], [`Profile`], [`Back`], [`Withdraw`], [`Checked`] | none |
 //! | [`Off`] | [`ServingQuery`], which the engine may answer with [`Serving`] |
 //! | [`Detach`] | [`Detach`], then the node closes |
 //! | – | [`Draining`], [`Loading`], [`Recall`] and [`Verdicts`], at any time |
@@ -28,7 +28,10 @@ use weft_types::{BlockHash, Checksum, Contract, EndpointId, Incarnation, NodeId,
 
 use crate::backing::{Back, Recall, Withdraw};
 use crate::verdicts::{Checked, Verdicts};
-use crate::{AnnouncePrompt, AnnounceResponse, Describe, Described, Frame, Geometry, Identity, SlotIndex, hashes};
+use crate::{
+    AnnouncePrefill, AnnouncePrompt, AnnounceResponse, Describe, Described, Frame, Geometry, Identity, SlotIndex,
+    hashes,
+};
 
 /// Version of the engine socket's protocol. A release that adds a message, or appends a field to one
 /// ([`codec::appended`]), increments it, and uses the addition only with peers that understand it: an engine's hello
@@ -36,8 +39,8 @@ use crate::{AnnouncePrompt, AnnounceResponse, Describe, Described, Frame, Geomet
 ///
 /// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`], [`ServingQuery`] and [`Kind::LoadUsable`]; 4 adds
 /// [`Describe`], [`AnnouncePrompt`] and [`AnnounceResponse`]; 5 adds [`LoadAfter`]; 6 adds [`Profile`], [`Loading`]
-/// and the messages of [`Back`]ed blocks; 7 adds [`Lineage`], [`Checked`] and [`Verdicts`].
-pub const VERSION: u16 = 7;
+/// and the messages of [`Back`]ed blocks; 7 adds [`Lineage`], [`Checked`] and [`Verdicts`]; 8 adds [`AnnouncePrefill`].
+pub const VERSION: u16 = 8;
 
 /// Oldest version that engines of this release can work with.
 pub const OLDEST: u16 = 1;
@@ -132,6 +135,8 @@ pub enum Kind {
     Checked = 40,
     /// Which blocks the engine has to avoid or to check.
     Verdicts = 41,
+    /// Where the tokens of a prompt come from.
+    AnnouncePrefill = 42,
 }
 
 /// ID of an attachment, composed of the daemon's boot counter and a count. It is never reused.
@@ -578,6 +583,7 @@ messages! {
         Withdraw: Withdraw,
         WriteBack: Reserve,
         Checked: Checked,
+        AnnouncePrefill: AnnouncePrefill,
     }
 }
 

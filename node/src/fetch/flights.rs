@@ -10,12 +10,14 @@ use weft_attach::Source;
 use weft_store::PinnedBlock;
 use weft_types::BlockHash;
 
+use super::prefetched::Prefetched;
 use crate::inspect::FlightInspected;
 
 /// All blocks in flight. Bounded by the number of flights and the blocks in each.
 #[derive(Debug, Default)]
 pub(crate) struct Flights {
     under_way: Mutex<HashMap<BlockHash, Arc<Shared>>>,
+    pub(super) prefetched: Prefetched,
 }
 
 /// The fetching side of a flight. Dropping it releases the blocks that did not land, so that others can claim them.
@@ -158,6 +160,7 @@ impl Flight {
     /// Records that a block has landed, and notifies the waiting loads. They may wait for another flight, which has
     /// claimed the block since this one gave it up: a probe delivers blocks for which no load waits.
     pub(crate) fn land(&self, block: &BlockHash, pinned: PinnedBlock) {
+        self.flights.prefetched.land(block, self.shared.source);
         let Some(awaited) = self.flights.under_way.lock().remove(block) else { return };
         awaited.landed.lock().push(pinned);
         awaited.progress.send_replace(());

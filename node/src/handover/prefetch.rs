@@ -72,6 +72,7 @@ impl Prefetcher {
         else {
             return Ok(());
         };
+        self.fetcher.prefetched().expect(&blocks);
         let fetcher = Arc::clone(&self.fetcher);
         let brought = self.brought.clone();
         self.tasks.spawn(async move {

@@ -14,6 +14,7 @@ use super::fabrics::{self, Fabrics};
 use super::indexes::Indexes;
 use super::operators::Answering;
 use super::told::Told;
+use crate::accounting::Accounting;
 use crate::attached_engines::AttachedEngines;
 use crate::conversations::Conversations;
 use crate::directory::{Directory, MetadataDirectory};
@@ -116,7 +117,7 @@ impl Clustered {
         tiers: &Tiers,
         fetcher: &Arc<Fetcher>,
         engines: &Arc<AttachedEngines>,
-        (contracts, heirs, told): (&Arc<KnownContracts>, &Arc<Heirs>, &Told),
+        (contracts, heirs, told, accounting): (&Arc<KnownContracts>, &Arc<Heirs>, &Told, &Arc<Accounting>),
         draining: &CancellationToken,
     ) {
         let Basis { metrics, tasks, .. } = *basis;
@@ -138,7 +139,7 @@ impl Clustered {
             prefetcher,
             drainer: Arc::clone(&self.drainer),
         };
-        answering.serve(&self.control, self.bulk.routes(self.conversations.routes(told.routes())));
+        answering.serve(&self.control, self.bulk.routes(self.conversations.routes(accounting.routes(told.routes()))));
     }
 
     /// Hands over the blocks that only this node has, and leaves the roster.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use weft_attach::{Load, Loaded, LoadedAfter, LoadedSlot, LoadedUsable, Source, ToEngine};
+use weft_report::Use;
 use weft_store::{Arena, Ledger, PinnedBlock};
 use weft_types::{BlockHash, ModelKey};
 
@@ -74,7 +75,7 @@ impl PendingLoad {
     /// Hands the pins to the engine's ledger, and returns the answer.
     pub(super) fn finish(self, shared: &Shared, ledger: &Mutex<Option<Ledger>>, is_counted: bool) -> ToEngine {
         let Self { arena, load, wanted, skipped, search, begun } = self;
-        let hit = match search {
+        let mut hit = match search {
             Search::Run(blocks) => Hit { matched: blocks.len(), blocks, tails: Vec::new() },
             Search::WithTails(search) => search.finish(),
         };
@@ -97,6 +98,19 @@ impl PendingLoad {
         }
         shared.metrics.operations.host_load.observe(begun.elapsed().as_secs_f64());
         if is_counted {
+            shared.fetcher.prefetched().claim(&load.blocks[skipped..], &mut hit.blocks);
+            let found = skipped + hit.blocks.len();
+            // With tails, blocks may also be here and of no use.
+            let late = if hit.matched == hit.blocks.len() {
+                load.blocks[found..].iter().take_while(|block| has(block)).count()
+            } else {
+                0
+            };
+            shared.accounting.add_uses(&arena, &load.blocks, |at| match at.checked_sub(found) {
+                None => Use::Found,
+                Some(after) if after < late => Use::Late,
+                Some(_) => Use::Missed,
+            });
             count(&shared.metrics, &arena, &hit, load.blocks.len() - skipped);
         }
         let [matched, stored] = [hit.matched, stored].map(|blocks| u32::try_from(blocks).unwrap_or(u32::MAX));

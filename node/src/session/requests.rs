@@ -13,6 +13,7 @@ use weft_attach::{
     Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, LoadAfter, Loading, Replace, Reserve, Reserved,
     ReservedBlock, Revise, ToEngine, ToNode,
 };
+use weft_report::Use;
 use weft_store::{Ledger, Reservation};
 use weft_types::PartId;
 
@@ -189,6 +190,10 @@ impl Engine {
                     shared.conversations.add_response(response);
                     None
                 }
+                ToNode::AnnouncePrefill(prefill) => {
+                    shared.accounting.add_prefill(&self.arena, self.prefill.load(Ordering::Relaxed), prefill);
+                    None
+                }
                 ToNode::Detach(_) => {
                     send(answers, ToEngine::Detach(Detach {}), frame.call).await;
                     return Ok(());
@@ -207,6 +212,10 @@ impl Engine {
         let max = if shared.draining.is_cancelled() { 0 } else { RESERVED_MAX };
         let now = Instant::now().into_std();
         let reserved = self.with_ledger(|ledger| ledger.reserve(&self.arena, reserve.owner, &reserve.blocks, max, now));
+        // Each rank of an engine stores its part of the same blocks.
+        if self.with_ledger(|ledger| ledger.part()) == PartId(0) {
+            shared.accounting.add_uses(&self.arena, &reserve.blocks, |_| Use::Stored);
+        }
         if let Some(engine) = self.identity.start(shared) {
             let granted =
                 reserve.blocks.iter().zip(&reserved).filter(|(_, one)| matches!(one, Reservation::Granted(_)));

@@ -54,6 +54,12 @@ impl Ledger {
         Self { part, ..Self::default() }
     }
 
+    /// The part of every block that the attachment writes.
+    #[must_use]
+    pub fn part(&self) -> PartId {
+        self.part
+    }
+
     /// Reserves a slot for each block of an owner, as long as fewer than `max` are reserved. The blocks are a chain:
     /// those that are present are not evicted to make room for the others.
     pub fn reserve(

@@ -64,6 +64,12 @@ impl History {
         self.generations.lock().add(space, prompt.chunks(), endpoint)
     }
 
+    /// Records that any endpoint is sent a prompt, without an effect on routing. Returns how many of its leading tokens were
+    /// recorded so before.
+    pub fn seen(&self, space: u64, prompt: &Fingerprints) -> u32 {
+        Fingerprints::tokens_of(self.generations.lock().add(space.rotate_left(1), prompt.chunks(), 1))
+    }
+
     /// Records that another router sent an endpoint a prompt, whose chunks are as [`Note::chunks`] returns them.
     pub fn record_remote(&self, prompt: &Fingerprints, endpoint: Number) {
         if let Some(notes) = &self.notes {

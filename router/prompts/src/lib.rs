@@ -4,6 +4,7 @@
 //!                   ┌─► tokens, if there is a tokenizer ────────────┬─► block hashes ──► Residency: who holds how much
 //!  body ──► Scan ───┤            ┌─► Conversations: engines' blocks ─┘
 //!                   └─► Outline ─┤            ▲──────────── Tracker ◄── the engine's node
+//!                                ├─► Turns: what its client has changed
 //!                                └─► History: which endpoint was sent what
 //! ```
 //! The members of a new API path's prompt belong to `prompt/surface.rs` and `scan.rs`, its parts to `content/item.rs`.
@@ -26,6 +27,7 @@ pub mod scan;
 pub mod sessions;
 pub mod tag;
 pub mod tracker;
+pub mod turns;
 
 mod under_key;
 mod walk;

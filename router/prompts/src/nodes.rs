@@ -38,7 +38,8 @@ impl Nodes {
         self.rosters.clone()
     }
 
-    pub(crate) fn roster(&self) -> Arc<Roster> {
+    /// The latest roster.
+    pub fn roster(&self) -> Arc<Roster> {
         Arc::clone(&self.rosters.borrow())
     }
 
@@ -52,7 +53,7 @@ impl Nodes {
     }
 
     /// Calls a node that may `wait` before it answers.
-    pub(crate) async fn call_waiting<M: Method>(
+    pub async fn call_waiting<M: Method>(
         &self,
         node: &NodeId,
         request: &M::Request,

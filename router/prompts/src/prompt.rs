@@ -174,6 +174,13 @@ impl Prompt {
         under.blocks.iter().nth_back(usize::from(under.rule.lookahead() > 0)).map(BlockHash::index_key)
     }
 
+    /// Leading tokens that nodes have under other model keys than an endpoint's.
+    pub fn under_other_keys(&self, served: &Served) -> u32 {
+        let others = self.under.iter().enumerate().filter(|(key, _)| served.key.is_some_and(|own| own != *key));
+        let nodes = others.filter_map(|(_, under)| under.as_ref()).flat_map(|under| under.holdings.nodes());
+        nodes.map(|(_, tokens)| *tokens).max().unwrap_or(0)
+    }
+
     /// Leading tokens in the tiers of an endpoint's node.
     pub fn on_node(&self, served: &Served) -> u32 {
         let holdings = self.holdings(served).zip(served.node.as_ref());

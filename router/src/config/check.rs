@@ -30,6 +30,7 @@ impl Config {
         }
         self.check_numbers()?;
         self.check_bodies()?;
+        self.report.check()?;
         if let Some(origin) = self.cors_origins.iter().find(|origin| !Cors::is_origin(origin)) {
             let expected = "an origin without a path, as browsers send it, such as https://chat.example.com (small \
                             letters, no *, not the scheme's own port), or * alone";

@@ -5,20 +5,20 @@ import { bar, count, make, percent, short, time } from "./dom.js";
 import { loom } from "./loom.js";
 
 const PRICE = "weft.price";
-const SOURCES = [["device", "on the device"], ["tiers", "from the engine's node"], ["peer", "from other nodes"], ["computed", "computed"]];
+const SOURCES = [["device", "on the device"], ["tiers", "from the engine's node"], ["peer", "from other nodes"], ["computed", "computed"], ["wait", "not reported by engines"]];
 
 export function showTiles(root, state) {
-  const { device = 0, local = 0, peer = 0 } = state.matched_tokens;
-  const spared = device + local + peer;
-  const computed = Math.max(0, state.prompt_tokens - spared);
-  root.replaceChildren(hero(state, spared, [device, local, peer, computed]), firstToken(state.recent), saved(state.tenants), requests(state));
+  const { sources, saved: savings } = state.prefills;
+  const from = Object.fromEntries(sources.map(({ name, tokens }) => [name, tokens]));
+  const tokens = [from.device + from.cache, from.memory + from.drive + from.bucket, from.peer, from.computed, from.unknown];
+  root.replaceChildren(hero(state, tokens), firstToken(state.recent), saved(savings), requests(state));
 }
 
-function hero(state, spared, tokens) {
-  const says = SOURCES.map(([kind, name], at) =>
-    make("li", {}, make("span", { class: `key ${kind}` }), name, " ", make("b", {}, percent(tokens[at], state.prompt_tokens))));
+function hero(state, tokens) {
+  const says = SOURCES.filter(([kind], at) => kind !== "wait" || tokens[at] > 0).map(([kind, name], at) =>
+    make("li", {}, make("span", { class: `key ${kind}` }), name, " ", make("b", {}, percent(tokens[at], state.prefills.prompt_tokens))));
   return make("div", { class: "card hero" },
-    make("div", {}, make("div", { class: "big" }, percent(spared, state.prompt_tokens)),
+    make("div", {}, make("div", { class: "big" }, percent(tokens[0] + tokens[1] + tokens[2], state.prefills.prompt_tokens)),
       make("h3", {}, "of prompt tokens were not computed"), make("ul", { class: "legend" }, ...says)),
     make("div", { class: "woven" }, loom(state.recent.decisions),
       make("p", { class: "faint" }, state.recent.decisions.length > 0 ? "latest requests: each thread is as long as its prompt" : "no requests yet")));
@@ -35,17 +35,16 @@ function firstToken({ ttft_seconds: ttft, ttft_seconds_without: without }) {
     make("p", { class: "faint" }, ttft ? `of the last ${count(ttft.count)} streamed answers; the time without weft's tiers is estimated` : "no streamed answers yet"));
 }
 
-function saved(tenants) {
-  const sum = (name) => tenants.reduce((total, row) => total + row[name], 0);
-  const seconds = sum("saved_seconds");
+function saved({ tokens, gpu_hours: hours }) {
+  const seconds = Math.max(0, 3600 * hours);
   const money = make("b");
   const show = () => (money.textContent = worth(seconds) ?? "–");
   // The price is the reader's; the page remembers it in this browser.
   const input = make("input", { type: "number", min: "0", step: "0.1", placeholder: "2.50", value: localStorage.getItem(PRICE) ?? "",
     oninput: () => { localStorage.setItem(PRICE, input.value); show(); } });
   show();
-  return make("div", { class: "card" }, make("h3", {}, "Engine time saved"), make("div", { class: "big" }, time(seconds)),
-    make("p", {}, `${short(sum("loaded_tokens"))} tokens were loaded instead of computed`),
+  return make("div", { class: "card" }, make("h3", {}, "GPU time saved"), make("div", { class: "big" }, time(seconds)),
+    make("p", {}, `${short(tokens)} tokens were loaded instead of computed`),
     make("p", { class: "price" }, make("label", {}, "at ", input, " an hour"), " that is ", money));
 }
 

@@ -9,7 +9,8 @@ use weft_engines::residency::LISTED_AFTER;
 use weft_policy::Considered;
 use weft_prompts::fingerprints::Fingerprints;
 use weft_prompts::prompt::Prompts;
-use weft_types::{ByteSize, EndpointId};
+use weft_report::Break;
+use weft_types::{ByteSize, EndpointId, PrefixChange};
 
 use super::{Attempt, Caches, Entry, Record};
 
@@ -45,6 +46,8 @@ pub(crate) enum Miss {
     /// An earlier prompt has the same first tokens, and differs after them: the conversation went on differently, or it
     /// was rendered by another template or tokenizer.
     Differs { request: String, same_tokens: u32 },
+    /// The client has changed what it had sent before, which has cost these tokens. `message`: as in [`Break`].
+    ClientChanged { change: PrefixChange, message: u32, tokens: u32 },
     /// None of the requests that it was `compared` with began like this one.
     NeverStored { compared: usize },
 }
@@ -86,6 +89,9 @@ impl Miss {
             Self::OtherTenant { tokens } => ("other-tenant", json!({ "tokens": tokens })),
             Self::OtherSalt { tokens } => ("other-salt", json!({ "tokens": tokens })),
             Self::Differs { request, same_tokens } => ("differs", json!({ "request": request, "tokens": same_tokens })),
+            Self::ClientChanged { change, message, tokens } => {
+                ("client-changed-prefix", json!({ "change": change, "message": message, "tokens": tokens }))
+            }
             Self::NeverStored { .. } => ("never-stored", json!({})),
         };
         miss["reason"] = reason.into();
@@ -167,6 +173,10 @@ impl Miss {
                  another turn, or a template or tokenizer rendered the same turn differently",
                 Fingerprints::CHUNK_TOKENS
             ),
+            Self::ClientChanged { change, message, tokens } => {
+                let place = if *message == 0 { String::new() } else { format!(" (message {message})") };
+                format!("the client {}{place}, so about {tokens} tokens were computed again: {}", change.says(), change.fix())
+            }
             Self::NeverStored { compared } => format!(
                 "none of {compared} recorded requests had the same first {} tokens (is there a date or an id near the \
                  start?)",
@@ -234,6 +244,14 @@ pub(super) fn diagnose(record: &Entry, earlier: &[Entry]) -> Vec<Miss> {
             let from = peer.clone().filter(|_| terms.peer_tokens > 0).unwrap_or_else(local);
             misses.push(Miss::NotLoaded { from, tokens: (expected - cached).min(loads) });
         }
+    }
+    if let Some(Break { change, message, tokens }) = record.broken.clone() {
+        let from = cached.unwrap_or(expected).max(tokens.start);
+        misses.extend(more(tokens.end, from).then(|| Miss::ClientChanged {
+            change,
+            message,
+            tokens: tokens.end - from,
+        }));
     }
     // The engine may have had more cached than the router knew.
     let reused = expected.max(cached.unwrap_or(0));

@@ -22,6 +22,7 @@ use weft_engines::upstream::{Bodies, EngineRequest, EngineResponse, NoAnswer};
 use weft_prompts::caller::Caller;
 use weft_prompts::prompt::{Prompt, Surface};
 use weft_prompts::tag::Tagging;
+use weft_prompts::turns::Origin;
 use weft_types::{EndpointId, NodeId};
 
 use self::decide::Picked;
@@ -29,6 +30,7 @@ pub(crate) use self::hold::Lines;
 use super::context_length::no_longer_than;
 use super::salts::Isolated;
 use super::{Gateway, suspects};
+use crate::accounting::Application;
 use crate::exchange::Exchange;
 use crate::refusal::Refusal;
 use crate::request_id::RequestId;
@@ -55,6 +57,8 @@ pub(crate) struct Routing {
     pub(crate) prompt: Prompt,
     /// Key in the history of the session that the caller named.
     pub(super) session: Option<u64>,
+    /// Who has sent it, for the report; `None`: it has no prompt.
+    pub(super) sender: Option<(Application, Origin)>,
     /// `None`: no engine is asked for the blocks of the prompt.
     pub(super) tagging: Option<Tagging>,
     pub(crate) streamed: bool,

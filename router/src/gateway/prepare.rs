@@ -13,6 +13,7 @@ use weft_prompts::history;
 use weft_prompts::prompt::{Prompt, Surface};
 use weft_prompts::scan::{BadRequest, Scan};
 use weft_prompts::tag::{self, Tagging};
+use weft_prompts::turns::Origin;
 
 use super::attempt::Routing;
 use super::context_length::fitting;
@@ -82,6 +83,9 @@ impl Gateway {
         let model = fitting(model, &prompt);
         let tagging =
             prompt.is_tracked().then(|| Tagging::new(*tag, surface, headers, &scan, responses.name.is_some()));
+        let space = history::space(&model.name, &sender.caller);
+        let application = surface.has_prompt().then(|| self.accounting.application(headers));
+        let origin = application.map(|name| Origin::new(space, session, &name, &scan));
         // Requests with the same key begin alike: they should go where the others went.
         let session = session.or(scan.cache_key);
         let salt = prompt.salt.as_deref().unwrap_or(sender.caller.salt());
@@ -91,7 +95,8 @@ impl Gateway {
         Ok(Routing {
             id,
             clients_id: clients_id(headers),
-            session: session.map(|name| history::session(history::space(&model.name, &sender.caller), name)),
+            session: session.map(|name| history::session(space, name)),
+            sender: application.zip(origin),
             tagging,
             // The first event of `/v1/responses` shows no speed: engines report failures in it, too, and may hold it back
             // until a whole message is generated.

@@ -100,6 +100,15 @@ impl Tenants {
         named.chain([self.keyless.counts(Self::KEYLESS), self.others.counts(Self::OTHERS)]).collect()
     }
 
+    /// The name under which a tenant's requests are counted.
+    pub(crate) fn label<'t>(&self, tenant: Option<&'t TenantId>) -> &'t str {
+        match tenant {
+            Some(tenant) if self.counted.lock().contains_key(tenant) => tenant.name().as_str(),
+            Some(_) => Self::OTHERS,
+            None => Self::KEYLESS,
+        }
+    }
+
     fn add(&self, tenant: Option<&TenantId>, add: impl FnOnce(&Series)) {
         let Some(tenant) = tenant else { return add(&self.keyless) };
         let mut counted = self.counted.lock();

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use weft_policy::{ComingPrompt, Load, PauseEvent};
+use weft_prompts::turns::TurnList;
 use weft_types::{EndpointId, control_message, methods};
 
 // Method numbers 80 to 89 are for routers. Those of commit f29358a9 also call 81, and do without an answer.
@@ -16,6 +17,8 @@ methods! {
     pub(super) ComingPrompts = 83, "coming": ComingRequest => ComingResponse;
     /// Tells what a router has in flight. For routers. The release of commit 88fda913 refuses it.
     pub(super) Loads = 84, "loads": InFlightRequest => LoadsResponse;
+    /// Tells what a router keeps of its latest requests. For routers. Releases before 0.2.0 refuse it.
+    pub(super) LatestTurns = 85, "turns": ComingRequest => TurnList;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

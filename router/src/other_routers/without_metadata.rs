@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderMap, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use weft_engines::endpoint::Endpoint;
@@ -42,7 +43,7 @@ struct Says {
 }
 
 /// `/routed/{number}`: requests in flight, and what was sent after the note with this number.
-pub(crate) fn page(gateway: &Arc<Gateway>) -> Page {
+pub(super) fn page(gateway: &Arc<Gateway>) -> Page {
     let gateway = Arc::clone(gateway);
     let answer = move |number: String| {
         let content = number.parse().ok().map(|number| Content::Json(json!(tell(&gateway, number))));
@@ -86,9 +87,9 @@ impl AdminLink {
         Self { gateway: Arc::clone(gateway), upstream, server: Arc::new(server), last_note: 0 }
     }
 
-    /// Adds the prompts that it sent to the history. Returns the rest; `None`: it is this router itself.
-    pub(super) async fn ask(&mut self) -> Result<Option<Told>, String> {
-        let path = format!("/routed/{}", self.last_note).parse().expect("a number is a part of a path");
+    /// One of its pages.
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
+        let path = path.parse().expect("the paths have only letters, digits and separators");
         let answer = self.upstream.get(&self.server, &path, &HeaderMap::new()).await;
         let answer = answer.map_err(|error| error.to_string())?;
         if answer.status() != StatusCode::OK {
@@ -96,7 +97,12 @@ impl AdminLink {
         }
         let body = Limited::new(answer.into_body(), Self::BYTES_MAX).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
-        let Says { router, loads, sent, .. } = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+        serde_json::from_slice(&body).map_err(|error| error.to_string())
+    }
+
+    /// Adds the prompts that it sent to the history. Returns the rest; `None`: it is this router itself.
+    pub(super) async fn ask(&mut self) -> Result<Option<Told>, String> {
+        let Says { router, loads, sent, .. } = self.get(&format!("/routed/{}", self.last_note)).await?;
         if router == self.gateway.number {
             return Ok(None);
         }

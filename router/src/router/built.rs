@@ -30,6 +30,7 @@ use weft_service::telemetry::Telemetry;
 
 use super::loaded::Loaded;
 use super::{BindError, Metadata, tokenizers};
+use crate::accounting::Accounting;
 use crate::admission::Admission;
 use crate::callers::{Callers, KeyFile};
 use crate::config::{Config, HealthConfig};
@@ -112,6 +113,13 @@ impl Built {
             callers: Arc::new(Callers::new(config, key_file.as_ref(), metadata.is_some(), Arc::clone(&faults))),
             cors: Cors::new(&config.cors_origins),
             admission: Arc::new(Admission::new(admission, tenant_max, &telemetry.registry)),
+            accounting: Arc::new(Accounting::new(
+                &config.report,
+                metadata.map(nodes),
+                Arc::clone(&metrics),
+                &telemetry.registry,
+            )),
+            other_routers: Mutex::default(),
             explain: Explain::default(),
             traces: Traces::new(&config.traces, &config.name)?,
             discovery,
@@ -180,6 +188,8 @@ impl Built {
         if let Some(tracker) = gateway.prompts.tracker.clone() {
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move { tracker.follow().await }));
         }
+        let accounting = Arc::clone(&gateway.accounting);
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move { accounting.follow().await }));
         let served = Arc::clone(&gateway);
         let pass_on = move |models| served.use_models(models);
         tokio::spawn(stop.clone().run_until_cancelled_owned(engines.run(pass_on)));

@@ -9,6 +9,7 @@ pub mod http;
 pub mod median;
 pub mod output;
 pub mod programs;
+pub mod report;
 pub mod run;
 pub mod table;
 pub mod up;

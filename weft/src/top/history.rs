@@ -45,7 +45,8 @@ impl History {
         reason = "points of a line"
     )]
     pub(super) fn enter(&mut self, state: &State, at: Instant) {
-        let now = Totals { at, ended: state.ended(), prompt_tokens: state.prompt_tokens, matched: state.matched() };
+        let (hits, prompt_tokens) = state.hits();
+        let now = Totals { at, ended: state.ended(), prompt_tokens, matched: hits.iter().sum() };
         // Totals that are lower than before come from a router that was restarted.
         if let Some(before) = self.before.filter(|before| before.ended <= now.ended) {
             let seconds = at.duration_since(before.at).as_secs_f64();

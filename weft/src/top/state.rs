@@ -19,6 +19,8 @@ pub(super) struct State {
     pub(super) prompt_tokens: u64,
     /// Prompt tokens that were expected not to be computed, by where they were found.
     pub(super) matched_tokens: BTreeMap<String, u64>,
+    /// What engines have counted; `None` before 0.2.0.
+    pub(super) prefills: Option<weft_report::Group>,
     pub(super) endpoints: Vec<Endpoint>,
     /// Number of endpoints that are not in the list.
     #[serde(default)]
@@ -149,8 +151,14 @@ impl State {
         self.requests.values().sum()
     }
 
-    /// Prompt tokens that were expected not to be computed.
-    pub(super) fn matched(&self) -> u64 {
-        self.matched_tokens.values().sum()
+    /// Prompt tokens from devices, from the engines' own nodes and from peers, and all. An older router only has predictions.
+    pub(super) fn hits(&self) -> ([u64; 3], u64) {
+        let Some(counted) = &self.prefills else {
+            let expected = |source| self.matched_tokens.get(source).copied().unwrap_or_default();
+            return (["device", "local", "peer"].map(expected), self.prompt_tokens);
+        };
+        let from =
+            |names: &[&str]| counted.sources.iter().filter(|it| names.contains(&&*it.name)).map(|it| it.tokens).sum();
+        ([from(&["device", "cache"]), from(&["memory", "drive", "bucket"]), from(&["peer"])], counted.prompt_tokens)
     }
 }

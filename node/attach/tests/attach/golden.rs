@@ -312,3 +312,10 @@ fn former_digests_and_verdicts() {
         to_engine(&ToEngine::Verdicts(verdicts), 41, &format!("0101 0102 0103 {bytes}"));
     }
 }
+
+#[test]
+fn prefill() {
+    let counts = weft_types::PrefillCounts { tokens: 9, device: 1, loaded: [2, 3, 0, 1], load_us: 7 };
+    let prefill = weft_attach::AnnouncePrefill { tag: None, owner: Owner::NOBODY, counts };
+    to_node(&ToNode::AnnouncePrefill(prefill), 42, "00 0000000000000000 09 01 02030001 07");
+}

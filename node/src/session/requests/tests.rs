@@ -7,9 +7,10 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use weft_attach::{CommitSlot, Release, SlotRef, SocketPolicy};
-use weft_types::{BlockHash, Checksum, Incarnation, Owner};
+use weft_types::{BlockHash, ByteSize, Checksum, Incarnation, Owner};
 
 use super::*;
+use crate::accounting::Accounting;
 use crate::descriptions::Descriptions;
 use crate::events::Events;
 use crate::fixtures::{arenas, contract};
@@ -35,6 +36,7 @@ fn node() -> Arc<Shared> {
         heirs: Heirs::open(state_dir, Arc::clone(&contracts), tiers.clone(), None),
         healing: Healing::start(Notices::open(state_dir), tiers.clone(), None, &tasks),
         conversations: Arc::default(),
+        accounting: Accounting::new(tiers.clone(), ByteSize::default(), &Registry::new()),
         node: "node".parse().unwrap(),
         incarnation: Incarnation::new(1),
         returned_by: Instant::now(),

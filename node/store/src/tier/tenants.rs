@@ -141,6 +141,13 @@ impl Owned {
 }
 
 impl HostTier {
+    /// The tenant whose blocks have this tag.
+    #[must_use]
+    pub fn tenant_of(&self, owner: Owner) -> Option<&weft_types::TenantId> {
+        let tenants = &self.owned.tenants;
+        tenants.limits().nth(tenants.account(owner).index())?.1.tenant.as_ref()
+    }
+
     /// Replaces the tenants and their quotas. Blocks are `block_bytes` long.
     pub fn set_tenants(&mut self, tenants: Arc<Tenants>, block_bytes: u64) {
         let slots = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);

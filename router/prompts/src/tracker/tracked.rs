@@ -44,6 +44,11 @@ impl Tracked {
         self.has_begun.send_replace(true);
     }
 
+    /// The engine's node.
+    pub fn node(&self) -> &weft_types::NodeId {
+        &self.expected.node
+    }
+
     /// Whether the engine has announced the prompt.
     pub fn is_announced(&self) -> bool {
         self.announced.get().is_some()

@@ -15,6 +15,7 @@ use weft_prompts::tag::Tagged;
 use weft_types::EndpointId;
 
 use super::{Gateway, Routing};
+use crate::accounting::Account;
 use crate::exchange::{Booking, Exchange};
 use crate::explain::{Attempt, Caches, Record};
 use crate::prompt_summary::PromptSummary;
@@ -44,8 +45,14 @@ struct Reasons<'r> {
     at: Instant,
 }
 
-/// Endpoints that are only assumed to have part of the prompt, since it was sent to them before. In order.
-type Guessed<'r> = SmallVec<[&'r EndpointId; 4]>;
+/// What the history says.
+#[derive(Default)]
+pub(super) struct Guessed<'r> {
+    /// Endpoints that are only assumed to have part of the prompt, since it was sent to them before. In order.
+    endpoints: SmallVec<[&'r EndpointId; 4]>,
+    /// The longest beginning that one was sent; `None`: the history was not needed.
+    longest: Option<u32>,
+}
 
 impl Gateway {
     /// Picks the best endpoint `except` these, and books the request there. The caller then has to call
@@ -101,22 +108,43 @@ impl Gateway {
             last_block: routing.prompt.last_block(picked.served),
             took: at - routing.body_read_at,
             tracked: self.prompts.track(&routing.prompt, &routing.model, picked.served, &routing.caller, tag),
+            tag,
             has_failed: false,
         };
         let caches = |endpoint: &EndpointId| Caches {
             on_node: routing.prompt.by_tier(&routing.model, endpoint),
-            is_guess: guessed.binary_search(&endpoint).is_ok(),
+            is_guess: guessed.endpoints.binary_search(&endpoint).is_ok(),
         };
         let attempt = Attempt::new(decision, picked.number, caches, to.took);
         if let Some(sent) = &mut exchange.sent {
             self.metrics.overall.retries.inc();
+            if let Some((account, _)) = &mut sent.account {
+                routing.note_attempt(account, picked.served, &attempt);
+            }
             sent.sent_again(to, attempt);
         } else {
             self.metrics.overall.decision.observe((at - routing.let_through).as_secs_f64());
             let paused = sessions.and_then(|known| known.go_on(routing.space(), routing.content()));
-            let record = Record { paused, ..routing.record(attempt, self.prompts.index_age()) };
-            exchange.sent = Some(Box::new(SentRequest::new(to, record, &self.explain)));
+            let mut account = self.open_account(routing, guessed.longest);
+            if let Some(account) = &mut account {
+                routing.note_attempt(account, picked.served, &attempt);
+            }
+            let broken = account.as_ref().and_then(Account::broken);
+            let record = Record { paused, broken, ..routing.record(attempt, self.prompts.index_age()) };
+            let sent = exchange.sent.insert(Box::new(SentRequest::new(to, record, &self.explain)));
+            sent.account = account.map(|account| (account, Arc::clone(&self.accounting)));
         }
+    }
+
+    /// `sent`: as in [`Guessed::longest`].
+    fn open_account(&self, routing: &Routing, sent: Option<u32>) -> Option<Account> {
+        let Routing { model, caller, prompt, sender, .. } = routing;
+        let (application, origin) = sender.as_ref()?;
+        // The history is not told of all prompts that are found by their tokens.
+        let is_indexed = prompt.counted && !model.keys.is_empty();
+        let seen = sent.max(is_indexed.then(|| self.history.seen(routing.space(), routing.content()))).unwrap_or(0);
+        let lineage = self.accounting.turns.add(&prompt.outline, origin);
+        Some(Account::new(model, caller.tenant.clone(), *application, prompt, lineage, prompt.tokens_sent(seen)))
     }
 
     /// The model's endpoints, with how much of the prompt each has cached. If the index cannot tell, this is estimated
@@ -128,7 +156,7 @@ impl Gateway {
     ) -> (Vec<Candidate<'r>>, Guessed<'r>) {
         let Routing { model, prompt, .. } = routing;
         let mut held: SmallVec<[_; 8]> = model.served.iter().map(|served| prompt.on_device(served)).collect();
-        let mut guessed = Guessed::new();
+        let mut guessed = Guessed::default();
         if held.contains(&None) {
             let sent = self.history.leading_tokens(routing.space(), routing.content());
             let sent_system = routing.system().map(|system| self.history.leading_tokens(routing.space(), system));
@@ -138,7 +166,8 @@ impl Gateway {
                     let sent = sent(number);
                     let sent_system = sent_system.as_ref().map_or(0, |sent| sent(number));
                     *held = Some(prompt.guess_on_device(served, sent, sent_system));
-                    guessed.extend((sent.max(sent_system) > 0).then_some(&served.endpoint.id));
+                    guessed.longest = guessed.longest.max(Some(sent));
+                    guessed.endpoints.extend((sent.max(sent_system) > 0).then_some(&served.endpoint.id));
                 }
             }
         }
@@ -231,6 +260,17 @@ impl Routing {
         Ask { tokens: self.prompt.tokens, beginning, streamed, adapter: self.model.adapter() }
     }
 
+    fn note_attempt(&self, account: &mut Account, served: &Served, attempt: &Attempt) {
+        let Attempt { picked, others, caches, .. } = attempt;
+        // What is in the node's own memory comes in time, unless it is evicted first.
+        let on_node = caches[0].on_node;
+        let loadable = Some(on_node.disk_tokens.max(picked.overlap.peer_tokens)).filter(|it| *it > on_node.host_tokens);
+        let others =
+            others.iter().zip(&caches[1..]).map(|(other, caches)| (other.overlap.device_tokens, caches.is_guess));
+        account.sent_to(served, &self.prompt, loadable.unwrap_or(0), others);
+        account.tokens_per_s = picked.estimate.prefill_tokens_per_second as u32;
+    }
+
     fn prompt_summary(&self) -> PromptSummary {
         let largest = self.model.keys.iter().map(|key| key.block_tokens).max();
         PromptSummary {
@@ -278,6 +318,7 @@ impl Routing {
             status: None,
             ended: None,
             paused: None,
+            broken: None,
             waits: None,
             is_announced: false,
         }

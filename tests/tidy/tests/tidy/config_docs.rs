@@ -32,6 +32,7 @@ const ROLES: &[(&str, &[&str])] = &[
             "router/engines/src/discovery/config.rs",
             "router/engines/src/kv_events/config.rs",
             "router/engines/src/tls.rs",
+            "router/src/accounting/config.rs",
             "router/src/traces/config.rs",
             "router/policy/src/estimate/rate.rs",
         ],

@@ -22,6 +22,7 @@ const LADDER: &[(&str, &[&str])] = &[
     ("weft-gpu", &["weft-attach"]),
     ("weft-rdma", &["weft-attach", "weft-transport"]),
     ("weft-store", &["weft-attach", "weft-compress"]),
+    ("weft-report", &["weft-attach", "weft-store", "weft-service"]),
     ("weft-numbers", &[]),
     ("weft-node-client", &["weft-attach", "weft-numbers"]),
     ("weft-events", &[]),
@@ -33,6 +34,7 @@ const LADDER: &[(&str, &[&str])] = &[
         &[
             "weft-store",
             "weft-conversations",
+            "weft-report",
             "weft-attach",
             "weft-events",
             "weft-event-feed",
@@ -74,6 +76,7 @@ const LADDER: &[(&str, &[&str])] = &[
     (
         "weft-router",
         &[
+            "weft-report",
             "weft-engines",
             "weft-prompts",
             "weft-policy",
@@ -92,7 +95,7 @@ const LADDER: &[(&str, &[&str])] = &[
         &["weft-engine-model", "weft-engines", "weft-policy", "weft-prompts", "weft-attach", "weft-store"],
     ),
     ("weft-trace", &["weft-prompts"]),
-    ("weft-command", &["weft-metadata-client", "weft-transport", "weft-service"]),
+    ("weft-command", &["weft-report", "weft-metadata-client", "weft-transport", "weft-service"]),
     ("weft-kubernetes", &["weft-command", "weft-engines", "weft-service"]),
     (
         "weft-cluster",
@@ -114,6 +117,7 @@ const LADDER: &[(&str, &[&str])] = &[
     (
         "weft-lab",
         &[
+            "weft-report",
             "weft-command",
             "weft-version",
             "weft-engine-model",

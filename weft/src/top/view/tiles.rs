@@ -14,9 +14,16 @@ use crate::top::text::{percent, short, time};
 /// Draws the tiles side by side.
 pub(super) fn draw(state: &State, history: &History, frame: &mut Frame<'_>, area: Rect) {
     let [hits, ttft, requests, saved] = Layout::horizontal([Constraint::Fill(1); 4]).spacing(1).areas(area);
-    let matched = |source: &str| short(state.matched_tokens.get(source).copied().unwrap_or_default());
-    let of = format!("{} device, {} node, {} peers", matched("device"), matched("local"), matched("peer"));
-    let big = format!("{} of {} tokens", percent(state.matched(), state.prompt_tokens), short(state.prompt_tokens));
+    let (by_source, tokens) = state.hits();
+    let [device, node, peers] = by_source.map(short);
+    let mut of = format!("{device} device, {node} node, {peers} peers");
+    let mut sources = state.prefills.iter().flat_map(|counted| &counted.sources);
+    of.extend(
+        sources
+            .find(|it| it.name == "unknown" && it.tokens > 0)
+            .map(|it| format!(", {} not reported", short(it.tokens))),
+    );
+    let big = format!("{} of {} tokens", percent(by_source.iter().sum(), tokens), short(tokens));
     tile("not computed", &big, &of, Some((&history.not_computed, Some(RATIO_ONE), Color::Green)), frame, hits);
 
     let with = state.recent.ttft_seconds;
@@ -34,7 +41,10 @@ pub(super) fn draw(state: &State, history: &History, frame: &mut Frame<'_>, area
 
     let loaded = state.tenants.iter().map(|tenant| tenant.loaded_tokens).sum();
     let seconds: f64 = state.tenants.iter().map(|tenant| tenant.saved_seconds).sum();
-    let big = format!("{} of engine time", time(Some(seconds)));
+    let (loaded, big) = match &state.prefills {
+        Some(it) => (it.saved.tokens, format!("{} of GPU time", time(Some(3600.0 * it.saved.gpu_hours.max(0.0))))),
+        None => (loaded, format!("{} of engine time", time(Some(seconds)))),
+    };
     tile("saved", &big, &format!("{} tokens loaded", short(loaded)), None, frame, saved);
 }
 

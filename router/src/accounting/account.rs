@@ -1,0 +1,144 @@
+//! What the router knows of one request, until it is joined with what the engine did.
+
+use std::sync::Arc;
+
+use weft_engines::models::{Model, Served};
+use weft_prompts::content::BYTES_A_TOKEN;
+use weft_prompts::fingerprints::Fingerprints;
+use weft_prompts::prompt::{FoundBy, Prompt, TokenScale};
+use weft_prompts::turns::Lineage;
+use weft_report::{Break, Foreknowledge, Observation, Prefill, Source, Tally};
+use weft_types::{PrefillCounts, PrefixChange, TenantId};
+
+use super::application::Application;
+use crate::prompt_summary::{PromptSummary, scaled};
+use crate::usage::Usage;
+
+/// A position that is estimated from bytes may be off by one in so many tokens, and by a block.
+const IMPRECISION: u32 = 8;
+
+/// A request that was sent to an engine.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pub(super) model: Arc<Model>,
+    pub(super) tenant: Option<TenantId>,
+    pub(super) application: Application,
+    lineage: Lineage,
+    /// In the router's own count of tokens.
+    known: Foreknowledge,
+    tokens: u32,
+    found_by: FoundBy,
+    scale: TokenScale,
+    has_node: bool,
+    /// The engine's speed, as the router has learnt it.
+    pub(crate) tokens_per_s: u32,
+}
+
+impl Account {
+    /// `seen`: leading tokens that any endpoint was sent before.
+    pub(crate) fn new(
+        model: &Arc<Model>,
+        tenant: Option<TenantId>,
+        application: Application,
+        prompt: &Prompt,
+        lineage: Lineage,
+        seen: u32,
+    ) -> Self {
+        Self {
+            model: Arc::clone(model),
+            tenant,
+            application,
+            lineage,
+            known: Foreknowledge { seen: seen.max(prompt.stored_tokens), ..Foreknowledge::default() },
+            tokens: prompt.tokens,
+            found_by: prompt.found_by,
+            scale: prompt.scale(),
+            has_node: false,
+            tokens_per_s: 0,
+        }
+    }
+
+    /// The request goes to an endpoint whose node can fetch so many tokens. `others`: those on each other endpoint's device, and
+    /// whether that is a guess.
+    pub(crate) fn sent_to(
+        &mut self,
+        served: &Served,
+        prompt: &Prompt,
+        loadable: u32,
+        others: impl Iterator<Item = (u32, bool)>,
+    ) {
+        self.has_node = served.node.is_some();
+        let known = &mut self.known;
+        known.loadable = loadable;
+        known.apart = prompt.under_other_keys(served);
+        for (tokens, is_guess) in others {
+            known.maybe_elsewhere = known.maybe_elsewhere.max(tokens);
+            // What an engine with a node still has is in the index.
+            if tokens > known.apart && !(is_guess && self.has_node) {
+                known.elsewhere = known.elsewhere.max(tokens);
+            }
+        }
+    }
+
+    /// How the client has changed its prefix, in the router's count of tokens.
+    pub(crate) fn broken(&self) -> Option<Break> {
+        let changed = self.lineage.changed.as_ref()?;
+        let tokens = self.position(changed.bytes.start)..self.position(changed.bytes.end);
+        Some(Break { change: changed.change, message: changed.message, tokens })
+    }
+
+    /// Divides its tokens, by the connector's counts or else by the response's. `exactly_seen`: what the engine's blocks have
+    /// in common with an earlier request's.
+    pub(super) fn tally(&self, prefill: Option<Prefill>, usage: Option<Usage>, exactly_seen: Option<u32>) -> Tally {
+        let tokens = prefill.map(|it| it.counts.tokens).or(usage.map(|it| it.prompt_tokens)).unwrap_or(self.tokens);
+        let exactly_seen = exactly_seen.filter(|_| self.found_by == FoundBy::Engine);
+        let mut known = self.foreknowledge(tokens, exactly_seen);
+        let (device, device_is) = match usage.and_then(|usage| usage.cached_tokens) {
+            Some(cached) if self.has_node && prefill.is_none() => (cached, Source::Cache),
+            None if prefill.is_none() => (known.seen.max(known.loadable).max(known.elsewhere), Source::Unknown),
+            cached => (cached.unwrap_or(0), Source::Device),
+        };
+        let counts = PrefillCounts { tokens, device, ..PrefillCounts::default() };
+        let mut prefill = prefill.unwrap_or(Prefill { counts, tokens_per_s: 0, gpus: 1 });
+        if prefill.tokens_per_s == 0 {
+            prefill.tokens_per_s = self.tokens_per_s;
+        }
+        // A response may come back in other tokens than it had. But it is lost if the prompt before it is.
+        let hit = prefill.counts.loaded.into_iter().fold(prefill.counts.device, u32::saturating_add);
+        if exactly_seen.is_none() && known.seen > hit.saturating_add(known.tolerance) {
+            known.seen = known.seen.max(scaled(self.position(self.lineage.answered_bytes), tokens, self.tokens));
+        }
+        Tally::of(Observation { prefill, device_is }, &known)
+    }
+
+    /// What was known, for a prompt in which the engine has counted so many tokens.
+    fn foreknowledge(&self, tokens: u32, exactly_seen: Option<u32>) -> Foreknowledge {
+        let block =
+            self.model.keys.iter().map(|key| key.block_tokens).max().unwrap_or(PromptSummary::BLOCK_UNKNOWN).get();
+        let reusable = tokens.saturating_sub(1) / block * block;
+        let estimated = |position| scaled(position, tokens, self.tokens).min(reusable);
+        let listed = |position: u32| match self.found_by {
+            FoundBy::History => estimated(position),
+            _ => position.min(reusable),
+        };
+        let same_blocks = |position| listed(position).min(exactly_seen.unwrap_or(u32::MAX));
+        let broken =
+            self.broken().map(|it| Break { tokens: estimated(it.tokens.start)..estimated(it.tokens.end), ..it });
+        let is_respelt = broken.as_ref().is_some_and(|it| it.change == PrefixChange::SchemaOrder);
+        let guessed =
+            if is_respelt { 0 } else { estimated(self.known.seen.max(self.position(self.lineage.sent_bytes))) };
+        Foreknowledge {
+            loadable: same_blocks(self.known.loadable),
+            elsewhere: if is_respelt { 0 } else { same_blocks(self.known.elsewhere) },
+            maybe_elsewhere: listed(self.known.maybe_elsewhere),
+            apart: listed(self.known.apart),
+            seen: exactly_seen.map_or(guessed, listed),
+            tolerance: exactly_seen.map_or(guessed / IMPRECISION + block.max(Fingerprints::CHUNK_TOKENS), |_| 0),
+            broken,
+        }
+    }
+
+    fn position(&self, bytes: u32) -> u32 {
+        self.scale.tokens(bytes / BYTES_A_TOKEN as u32)
+    }
+}
