@@ -11,9 +11,11 @@
 //! - what can be read in two ways is an error that names the option that decides it;
 //! - of a prompt's text, only fingerprints are kept.
 
+mod blocks;
 mod clock;
 mod dates;
 mod engine_log;
+mod histories;
 mod json;
 mod names;
 mod numbers;

@@ -20,6 +20,8 @@ pub(crate) enum Field {
     /// Prompt tokens that Anthropic's `input_tokens` leaves out.
     CacheReadTokens,
     CacheWriteTokens,
+    /// Prompt tokens that were not computed, as part of all.
+    CachedTokens,
     OutputTokens,
     /// Langfuse's counts, each of which leaves out the others.
     UsageDetails,
@@ -31,6 +33,12 @@ pub(crate) enum Field {
     Prompt,
     System,
     Tools,
+    Documents,
+    /// The effort of reasoning, or an object that has it.
+    Effort,
+    Salt,
+    ResponseId,
+    PreviousResponseId,
     /// Several requests with their responses.
     Conversation,
     Output,
@@ -71,6 +79,7 @@ const NAMES: &[(Field, &str)] = &[
          responselength numdecodetokens numoutputtokens outputtokencount candidatestokencount tokensout tokenscompletion \
          osl outputsequencelength genaiusageoutputtokens genaiusagecompletiontokens outputusage",
     ),
+    (Field::CachedTokens, "cachedtokens cachedprompttokens cachedinputtokens promptcachehittokens numcachedtokens"),
     (Field::UsageDetails, "usagedetails"),
     (Field::Blocks, "hashids blockhashes blockids"),
     (Field::BlockTokens, "blocktokens blocksize"),
@@ -80,6 +89,11 @@ const NAMES: &[(Field, &str)] = &[
     (Field::Prompt, "prompttokenids inputids messages prompt input inputs textinput text"),
     (Field::System, "system instructions systemprompt"),
     (Field::Tools, "tools functions tooldefinitions"),
+    (Field::Documents, "documents"),
+    (Field::Effort, "reasoningeffort reasoning outputconfig"),
+    (Field::Salt, "cachesalt"),
+    (Field::ResponseId, "responseid id"),
+    (Field::PreviousResponseId, "previousresponseid"),
     (Field::Conversation, "conversations conversation"),
     (Field::Output, "outputids choices output completion answer"),
     (Field::Model, "model providedmodelname"),
@@ -88,8 +102,11 @@ const NAMES: &[(Field, &str)] = &[
     (Field::Kind, "calltype event type url"),
     (Field::CacheHit, "cachehit"),
     (Field::ParentChat, "parentchatid"),
-    (Field::Request, "request body requestbody obj proxyserverrequest params payload modelparameters attributes"),
-    (Field::Response, "response responsebody out usage metainfo usagemetadata"),
+    (
+        Field::Request,
+        "request body requestbody obj proxyserverrequest params payload modelparameters attributes extrabody",
+    ),
+    (Field::Response, "response responsebody out usage metainfo usagemetadata prompttokensdetails inputtokensdetails"),
 ];
 
 /// Number of fields.
@@ -142,7 +159,7 @@ impl Names {
             let (outer, inner) = name.rsplit_once('.')?;
             let outer = known(&plain(outer.rsplit('.').next()?))?.field;
             let inner = known(&plain(inner))?;
-            let is_count = matches!(inner.field, Field::InputTokens | Field::OutputTokens);
+            let is_count = matches!(inner.field, Field::InputTokens | Field::OutputTokens | Field::CachedTokens);
             (outer == Field::Request || outer == Field::Response && is_count).then_some(inner)
         };
         let meaning = known(&whole).or_else(time).or_else(flattened)?;

@@ -21,12 +21,15 @@ pub struct Options {
     #[arg(long, value_enum, value_name = "MARK")]
     pub(crate) decimal: Option<Decimal>,
     /// Which column or JSON field has what, such as `time=sent` or `input-tokens=tok_in`. Also: output-tokens, prompt,
-    /// blocks, session.
+    /// blocks, session, cached-tokens, salt.
     #[arg(long, value_name = "WHAT=NAME", value_delimiter = ',', value_parser = column)]
     pub(crate) column: Vec<(Field, String)>,
     /// Requests a second, instead of the file's times. Default for a file without times: 1.
     #[arg(long, value_parser = rate)]
     pub(crate) rate: Option<f64>,
+    /// The model's chat template prints the tools before the system prompt.
+    #[arg(long)]
+    pub(crate) tools_first: bool,
     /// Go on even if more than 5 % of the rows cannot be read.
     #[arg(long)]
     pub(crate) skip_unreadable: bool,
@@ -100,7 +103,12 @@ fn column(text: &str) -> Result<(Field, String), String> {
         "prompt" => Field::Prompt,
         "blocks" => Field::Blocks,
         "session" => Field::Session,
-        _ => return Err("expected time, input-tokens, output-tokens, prompt, blocks or session, then =NAME".to_owned()),
+        "cached-tokens" => Field::CachedTokens,
+        "salt" => Field::Salt,
+        _ => return Err(
+            "expected time, input-tokens, output-tokens, prompt, blocks, session, cached-tokens or salt, then =NAME"
+                .to_owned(),
+        ),
     };
     Ok((field, name.to_owned()))
 }

@@ -2,7 +2,7 @@
 
 use hashbrown::HashMap;
 use serde_json::Value;
-use weft_prompts::content::{self, BYTES_A_TOKEN, Digest, Role, Visitor};
+use weft_prompts::content::{self, BYTES_A_TOKEN, Digest, Order, Role, Visitor};
 use weft_prompts::scan::Scan;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -26,6 +26,8 @@ pub(crate) struct Prompt {
     bytes: usize,
     /// One for each full chunk, which stands for everything before it, too.
     chunks: Vec<u64>,
+    /// That of all of it.
+    fingerprint: u64,
     is_tokenised: bool,
 }
 
@@ -38,8 +40,8 @@ struct Content {
 }
 
 impl Prompt {
-    /// `None` if the log has a placeholder instead, or nothing.
-    pub(crate) fn of(tools: Option<&Value>, system: Option<&Value>, prompt: &Value) -> Option<Self> {
+    /// `None` if the log has a placeholder instead, or nothing. `members`: others of the request's body, by name.
+    pub(crate) fn of(members: &[(&str, Option<&Value>)], order: Order, prompt: &Value) -> Option<Self> {
         let mut content = Content::default();
         // The input of a function, as Langfuse logs it: its beginning may be that of other prompts.
         let as_text = (prompt.is_object() && prompt.get("role").is_none()).then(|| Value::from(prompt.to_string()));
@@ -47,18 +49,24 @@ impl Prompt {
         let is_tokenised = prompt.get(0).is_some_and(Value::is_u64);
         let name = if prompt.get(0).is_some_and(Value::is_object) { "messages" } else { "prompt" };
         let mut body = format!("{{\"{name}\":{prompt}");
-        for (name, value) in [("tools", tools), ("system", system)] {
+        for (name, value) in members {
             body.extend(value.map(|value| format!(",\"{name}\":{value}")));
         }
         body.push('}');
-        content::read(&Scan::parse(body.as_bytes()).ok()?, content::Order::SystemFirst, &mut content);
+        content::read(&Scan::parse(body.as_bytes()).ok()?, order, &mut content);
         let mut last = 0;
         let chunks = content.bytes.chunks_exact(CHUNK_BYTES).map(|chunk| {
             last = xxh3_64_with_seed(chunk, last);
             last
         });
+        let chunks: Vec<_> = chunks.collect();
+        let fingerprint = xxh3_64_with_seed(&content.bytes[chunks.len() * CHUNK_BYTES..], last);
         let is_there = !content.bytes.is_empty() && (content.has_text || !content.has_placeholder);
-        is_there.then(|| Self { bytes: content.bytes.len(), chunks: chunks.collect(), is_tokenised })
+        is_there.then_some(Self { bytes: content.bytes.len(), chunks, fingerprint, is_tokenised })
+    }
+
+    pub(crate) fn fingerprint(&self) -> u64 {
+        self.fingerprint
     }
 
     pub(crate) fn tokens(&self) -> u32 {

@@ -5,11 +5,12 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use crate::blocks::{BlockMaker, Blocks, Origin};
 use crate::clock::{Clock, Stamp};
 use crate::names::{Field, Names};
 use crate::open;
 use crate::options::{Options, TimeUnit};
-use crate::prompt::{self, Positions};
+use crate::prompt::{self, Prompt};
 use crate::records::Records;
 use crate::request::{Parser, Request};
 use crate::row::Row;
@@ -96,7 +97,7 @@ pub fn stream(
         parser: Parser::new(names, options, records.separator()),
         first: Vec::new(),
         clock: None,
-        positions: Positions::default(),
+        maker: BlockMaker::default(),
         blocks: None,
         tally: Tally::default(),
         each,
@@ -111,7 +112,11 @@ pub fn stream(
 impl Entry {
     /// The row with its timestamp.
     #[must_use]
-    pub fn into_row(self, summary: &Summary) -> Row {
+    pub fn into_row(mut self, summary: &Summary) -> Row {
+        // They were guessed before the file named its own.
+        if self.block_tokens != summary.block_tokens {
+            self.row.hash_ids.clear();
+        }
         Row { timestamp: (self.time * summary.unit_ms).round() as u64, ..self.row }
     }
 }
@@ -122,7 +127,7 @@ struct Reader<'a> {
     /// Requests with their lines, until there is a clock.
     first: Vec<(usize, Request)>,
     clock: Option<Clock>,
-    positions: Positions,
+    maker: BlockMaker,
     /// Origin and tokens of the blocks, as soon as a request has had some.
     blocks: Option<(Prefixes, u32)>,
     tally: Tally,
@@ -182,17 +187,7 @@ impl Reader<'_> {
     fn pass_on(&mut self, mut request: Request) -> Result<(), Flaw> {
         let mut rows = Vec::new();
         for (prompt, output_length) in std::mem::take(&mut request.turns) {
-            let prompt = prompt.filter(|prompt| request.input.is_none_or(|tokens| prompt.can_have(tokens)));
-            let Some(input_length) = request.input.or(prompt.as_ref().map(prompt::Prompt::tokens)) else { continue };
-            let hash_ids = match (request.blocks.take(), prompt) {
-                (Some(blocks), _) => Some(self.named_blocks(blocks, input_length, request.block_tokens)?),
-                (None, Some(prompt)) => {
-                    self.expect_blocks(Prefixes::Prompts, prompt::BLOCK_TOKENS)?;
-                    Some(self.positions.blocks(prompt, request.input))
-                }
-                (None, None) => None,
-            };
-            rows.push((input_length, output_length, hash_ids));
+            rows.extend(self.blocks_of(&mut request, prompt, output_length)?.map(|blocks| (blocks, output_length)));
         }
         if rows.is_empty() {
             return Err(Flaw::Omitted(Omission::NoPrompt, "empty, redacted or 0 tokens".to_owned()));
@@ -205,17 +200,17 @@ impl Reader<'_> {
         let tally = &mut self.tally;
         tally.has_conversations |= rows.len() > 1;
         tally.models.extend(request.model.filter(|_| tally.models.len() < MODELS_MAX));
-        for (number, (input_length, output_length, hash_ids)) in (0..).zip(rows) {
+        for (number, (Blocks { tokens: input_length, ids, origin }, output_length)) in (0..).zip(rows) {
             tally.rows += 1;
             tally.tokens += u64::from(input_length);
             tally.estimated += u64::from(request.input.is_none());
-            tally.blind_rows += u64::from(hash_ids.is_none());
-            tally.blind_tokens += u64::from(hash_ids.is_none()) * u64::from(input_length);
+            tally.blind_rows += u64::from(origin == Origin::Length);
+            tally.blind_tokens += u64::from(origin == Origin::Length) * u64::from(input_length);
             let row = Row {
                 timestamp: 0,
                 input_length,
                 output_length,
-                hash_ids: hash_ids.unwrap_or_default(),
+                hash_ids: ids.into_iter().map(|id| id ^ request.salt.unwrap_or(0)).collect(),
                 session_id: request.session.clone(),
                 turn: request.turn.saturating_add(number),
                 think_ms: request.think_ms.round() as u64,
@@ -225,6 +220,26 @@ impl Reader<'_> {
             (self.each)(Entry { time: time + f64::from(number) * TURN_MS, row, block_tokens });
         }
         Ok(())
+    }
+
+    /// `None`: the request has neither text nor a length.
+    fn blocks_of(
+        &mut self,
+        request: &mut Request,
+        prompt: Option<Prompt>,
+        output: u32,
+    ) -> Result<Option<Blocks>, Flaw> {
+        if let Some(named) = request.blocks.take() {
+            let Some(tokens) = request.input.or(prompt.as_ref().map(Prompt::tokens)) else { return Ok(None) };
+            let ids = self.named_blocks(named, tokens, request.block_tokens)?;
+            return Ok(Some(Blocks { tokens, ids, origin: Origin::Logged }));
+        }
+        let Some(blocks) = self.maker.make(request, prompt, output) else { return Ok(None) };
+        match (blocks.origin, self.blocks) {
+            (Origin::Logged, _) => self.expect_blocks(Prefixes::Prompts, prompt::BLOCK_TOKENS).map(|()| Some(blocks)),
+            (_, Some((Prefixes::Named, _))) => Ok(Some(Blocks { ids: Vec::new(), origin: Origin::Length, ..blocks })),
+            _ => Ok(Some(blocks)),
+        }
     }
 
     fn named_blocks(&mut self, blocks: Vec<u64>, tokens: u32, own: Option<u32>) -> Result<Vec<u64>, Flaw> {
@@ -295,8 +310,8 @@ impl Reader<'_> {
         let clock = self.clock.expect("it was started");
         let (unit_ms, times) = clock.finish(time, schema.usual_unit, options)?;
         let is_known = (tally.tokens - tally.blind_tokens) as f64 >= KNOWN_SHARE_MIN * tally.tokens as f64;
-        let (prefixes, block_tokens) = self.blocks.unwrap_or((Prefixes::Unknown, prompt::BLOCK_TOKENS));
-        let prefixes = if is_known { prefixes } else { Prefixes::Unknown };
+        let (prefixes, block_tokens) = self.blocks.unwrap_or((Prefixes::Sessions, prompt::BLOCK_TOKENS));
+        let prefixes = if is_known && tally.rows > 0 { prefixes } else { Prefixes::Unknown };
         let lengths = match (tally.estimated, schema.input) {
             (0, Some(name)) => format!("from `{name}`"),
             (rows, Some(name)) if rows < tally.rows => format!("from `{name}`; for {rows}, four bytes of text a token"),
@@ -304,7 +319,8 @@ impl Reader<'_> {
         };
         let layout = records.layout();
         let format = schema.format.map_or_else(|| layout.to_owned(), |format| format!("{layout}, like {format}'s"));
-        let notes = tally.notes(prefixes);
+        let mut notes = tally.notes(prefixes);
+        notes.extend(self.maker.notes().filter(|_| matches!(prefixes, Prefixes::Prompts | Prefixes::Sessions)));
         Ok(Summary { format, times, lengths, unit_ms, block_tokens, prefixes, left_out: tally.left_out, notes })
     }
 }

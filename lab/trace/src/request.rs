@@ -2,6 +2,7 @@
 //! `request` and `response`, and these may be JSON in a string.
 
 use serde_json::{Value, json};
+use weft_prompts::content::Order;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::Stamp;
@@ -34,6 +35,14 @@ pub(crate) struct Request {
     pub(crate) stamp: Stamp,
     pub(crate) think_ms: f64,
     pub(crate) input: Option<u32>,
+    /// Those of the input that were not computed.
+    pub(crate) cached: Option<u32>,
+    /// Hashes of its `cache_salt`, of its response's id, and of its `previous_response_id`.
+    pub(crate) salt: Option<u64>,
+    pub(crate) response: Option<u64>,
+    pub(crate) previous_response: Option<u64>,
+    /// Its prompt without the messages, if it has either id.
+    pub(crate) head: Option<Prompt>,
     pub(crate) blocks: Option<Vec<u64>>,
     pub(crate) block_tokens: Option<u32>,
     /// Prompt and tokens of the response: one pair, or one for each turn of a conversation.
@@ -65,6 +74,7 @@ pub(crate) struct Parser {
     pub(crate) schema: Schema,
     numbers: Numbers,
     dates: Dates,
+    order: Order,
     /// All values of a table are text.
     is_table: bool,
 }
@@ -124,6 +134,7 @@ impl Parser {
             schema: Schema::default(),
             numbers,
             dates: Dates::new(options.date_order),
+            order: if options.tools_first { Order::ToolsFirst } else { Order::SystemFirst },
             is_table: separator.is_some(),
         }
     }
@@ -155,11 +166,22 @@ impl Parser {
             return Err(Flaw::Omitted(Omission::Failed, "its response has 0 tokens".to_owned()));
         }
         let block_tokens = count(Field::BlockTokens)?.filter(|tokens| *tokens > 0);
+        let cached = [Field::CachedTokens, Field::CacheReadTokens].into_iter().find_map(|it| count(it).ok().flatten());
         let turn = count(Field::Turn).ok().flatten().unwrap_or(0);
         let think_ms = fields.get(Field::ThinkMs).map(|think| self.duration(think)).transpose()?;
         let said = fields.value(Field::Output);
         let output = output.filter(|tokens| *tokens > 0).or(said.map(prompt::output_tokens)).unwrap_or(0);
-        let prompt = |prompt: &Value| Prompt::of(fields.value(Field::Tools), fields.value(Field::System), prompt);
+        let effort = if fields.is_named(Field::Effort, "reasoningeffort") { "reasoning_effort" } else { "reasoning" };
+        let members = [
+            ("tools", Field::Tools),
+            ("system", Field::System),
+            ("documents", Field::Documents),
+            (effort, Field::Effort),
+        ]
+        .map(|(name, field)| (name, fields.value(field)));
+        let prompt = |prompt: &Value| Prompt::of(&members, self.order, prompt);
+        let [salt, response, previous_response] = [Field::Salt, Field::ResponseId, Field::PreviousResponseId]
+            .map(|field| fields.value(field).map(|value| xxh3_64(value.to_string().as_bytes())));
         let turns = match (fields.value(Field::Prompt), fields.value(Field::Conversation)) {
             (None, Some(Value::Array(messages))) if !messages.is_empty() => turns(messages, prompt),
             (value, _) => vec![(value.and_then(prompt), output)],
@@ -168,6 +190,11 @@ impl Parser {
             stamp,
             think_ms: think_ms.unwrap_or(0.0),
             input: input.filter(|tokens| *tokens > 0 && turns.len() == 1),
+            cached,
+            salt,
+            response,
+            previous_response,
+            head: response.or(previous_response).and_then(|_| prompt(&json!([]))),
             blocks: fields.get(Field::Blocks).map(blocks).transpose()?,
             block_tokens,
             turns,
@@ -217,8 +244,11 @@ impl Parser {
                         Field::Prompt | Field::Request if in_response => Field::Output,
                         Field::Request if value.is_array() => Field::Prompt,
                         Field::Response => Field::Output,
-                        Field::Tools if !value.is_array() => continue,
-                        Field::Tools | Field::System if in_response => continue,
+                        Field::Tools | Field::Documents if !value.is_array() => continue,
+                        Field::Tools | Field::System | Field::Effort if in_response => continue,
+                        Field::ResponseId if meaning.plain == "id" && !is_stored_response(&value, in_response) => {
+                            continue;
+                        }
                         field => field,
                     };
                     fields.offer(Found { name, value, meaning, depth })?;
@@ -322,6 +352,12 @@ fn unwrapped(value: Value) -> Value {
         Value::Object(fields) if fields.is_empty() => Value::Null,
         _ => value,
     }
+}
+
+/// Whether an `id` can be that of a response which later requests name.
+fn is_stored_response(id: &Value, in_response: bool) -> bool {
+    let begins = |prefix| id.as_str().is_some_and(|id| id.starts_with(prefix));
+    begins("resp") || in_response && !["chatcmpl", "cmpl", "msg_"].into_iter().any(begins)
 }
 
 fn is_true(value: &Value) -> bool {

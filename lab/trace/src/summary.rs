@@ -11,6 +11,8 @@ pub enum Prefixes {
     Named,
     /// It has the prompts themselves.
     Prompts,
+    /// It shows which request continues which.
+    Sessions,
     /// Nothing: no two prompts of it begin alike, as far as is known.
     Unknown,
 }

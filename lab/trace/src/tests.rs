@@ -294,3 +294,58 @@ fn no_damaged_file_panics() {
         }
     }
 }
+
+#[test]
+fn stored_responses_are_followed_through_branches_and_other_instructions() {
+    let turn = |id: &str, previous: Option<&str>, instructions: &str, tokens: Option<u32>| {
+        json!({"request": {"instructions": instructions, "input": id.repeat(200), "previous_response_id": previous},
+               "response": {"id": id, "usage": {"input_tokens": tokens, "output_tokens": 100}}})
+    };
+    let log = lines([
+        turn("resp_a", None, &rules(), Some(1400)),
+        turn("resp_b", Some("resp_a"), &rules(), Some(6400)),
+        turn("resp_c", Some("resp_b"), &rules(), Some(12_800)),
+        turn("resp_d", Some("resp_b"), &rules(), Some(12_800)),
+        turn("resp_e", Some("resp_c"), "Other rules.", Some(13_000)),
+        turn("resp_f", Some("resp_x"), &rules(), Some(13_000)),
+        turn("resp_g", Some("resp_c"), &rules(), None),
+    ]);
+    let Trace { rows, summary } = with("", log).unwrap();
+    let common: Vec<_> = rows.iter().map(|row| common_blocks(row, &rows[2])).collect();
+    assert_eq!(common, [20, 100, 200, 100, 0, 16, 200]);
+    assert_eq!(rows[6].input_length, 12_800 + 100 + 300);
+    assert!(summary.notes.iter().any(|note| note.starts_with("1 requests have a previous_response_id")), "{summary:?}");
+}
+
+#[test]
+fn sessions_without_text_append_compact_and_resume() {
+    let log = "session,usage.prompt_tokens,usage.prompt_tokens_details.cached_tokens\n\
+               a,640,0\nb,6400,0\na,6400,0\na,320,128\na,7040,6400\na,1280,640\na,7680,1280\n";
+    let Trace { rows, summary } = with("", log).unwrap();
+    let common: Vec<_> = rows.iter().map(|row| common_blocks(row, &rows[4])).collect();
+    assert_eq!(common, [10, 0, 100, 2, 110, 10, 10]);
+    assert_eq!(common_blocks(&rows[5], &rows[6]), 20);
+    assert_eq!(summary.prefixes, Prefixes::Sessions);
+    let single = with("", "session,prompt_tokens\na,640\nb,640\n").unwrap();
+    assert_eq!(single.summary.prefixes, Prefixes::Unknown);
+}
+
+#[test]
+fn salts_settings_and_documents_keep_prompts_apart() {
+    for (name, one, other) in [
+        ("cache_salt", json!("a"), json!("b")),
+        ("extra_body", json!({"cache_salt": "a"}), json!({})),
+        ("reasoning_effort", json!("low"), json!("high")),
+        ("reasoning", json!({"effort": "low"}), json!({"effort": "high"})),
+        ("documents", json!([{"text": "a"}]), json!([{"text": "b"}])),
+    ] {
+        let request = |value| json!({"messages": [{"role": "user", "content": rules()}], name: value});
+        let rows = rows(lines([&one, &one, &other].map(request)));
+        assert_eq!([1, 2].map(|at| common_blocks(&rows[0], &rows[at])), [17, 0], "{name}");
+    }
+    let log = lines(["a", "b"].map(|name| json!({"system": rules(), "tools": [{"name": name}], "prompt": "Hi"})));
+    for (options, common) in [("", 17), ("--tools-first", 0)] {
+        let rows = with(options, &log).unwrap().rows;
+        assert_eq!(common_blocks(&rows[0], &rows[1]), common, "{options}");
+    }
+}
