@@ -7,6 +7,8 @@ mod account;
 mod application;
 mod collector;
 mod config;
+mod devices;
+mod outlook;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +30,8 @@ pub(crate) use self::account::Account;
 pub(crate) use self::application::Application;
 use self::collector::PrefillMetrics;
 pub use self::config::ReportConfig;
+use self::devices::Devices;
+pub(crate) use self::outlook::Outlook;
 use crate::metrics::Metrics;
 use crate::usage::Usage;
 
@@ -46,6 +50,7 @@ pub(crate) struct Accounting {
     pub(crate) price: Option<f64>,
     application_sources: Vec<HeaderName>,
     pub(crate) turns: Turns,
+    pub(crate) devices: Mutex<Devices>,
     ledger: Arc<Mutex<Ledger>>,
     metrics: Arc<Metrics>,
     /// `None` without metadata.
@@ -74,6 +79,7 @@ impl Accounting {
             price: config.gpu_hour_price,
             application_sources: config.application.iter().filter_map(|name| name.parse().ok()).collect(),
             turns: Turns::default(),
+            devices: Mutex::default(),
             ledger,
             metrics,
             nodes,
@@ -153,6 +159,9 @@ impl Accounting {
             return;
         }
         let tally = account.tally(prefill, *usage, seen);
+        if let Some((endpoint, chunks)) = &account.on_device {
+            self.devices.lock().learn(endpoint, tally.tokens(), *chunks);
+        }
         let model = account.model.card.parent.as_deref().unwrap_or(&account.model.name);
         let tenant = self.metrics.tenants.label(account.tenant.as_ref());
         let labels = Labels { model, tenant, application: account.application.as_str() };

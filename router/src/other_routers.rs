@@ -28,7 +28,7 @@ use self::methods::{
     ComingPrompts, ComingRequest, ComingResponse, InFlight, InFlightRequest, Loads, LoadsResponse, PauseEvents,
     PausesRequest, PausesResponse,
 };
-pub(crate) use self::report::report_pages;
+pub(crate) use self::report::gather;
 use self::without_metadata::AdminLink;
 use crate::gateway::Gateway;
 use crate::server::settled;

@@ -32,6 +32,7 @@ use self::built::Built;
 pub use self::error::BindError;
 use self::loaded::Loaded;
 use self::pages::{explain, hooks, started, trace};
+use crate::accounting::Outlook;
 use crate::config::Config;
 use crate::console;
 use crate::ext_proc::{self, ExtProcConfig};
@@ -161,7 +162,11 @@ impl Router {
         if metadata.is_none() && !config.routers.is_empty() {
             pages.extend(other_routers::pages(&gateway));
         }
-        pages.extend(other_routers::report_pages(metadata.as_ref().map(|metadata| metadata.fabric.clone()), &gateway));
+        let fabric = metadata.as_ref().map(|metadata| metadata.fabric.clone());
+        let reporting = Arc::clone(&gateway);
+        let gather = move |span| other_routers::gather(fabric.clone(), Arc::clone(&reporting), span);
+        pages.extend(weft_report::pages(gather.clone()));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(Outlook::register(&telemetry.registry).follow(gather)));
         let actions = operators::actions(&config.admin_keys, &gateway);
         let admin = Admin::bind_with(
             config.admin,

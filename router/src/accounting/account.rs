@@ -8,7 +8,7 @@ use weft_prompts::fingerprints::Fingerprints;
 use weft_prompts::prompt::{FoundBy, Prompt, TokenScale};
 use weft_prompts::turns::Lineage;
 use weft_report::{Break, Foreknowledge, Observation, Prefill, Source, Tally};
-use weft_types::{PrefillCounts, PrefixChange, TenantId};
+use weft_types::{EndpointId, PrefillCounts, PrefixChange, TenantId};
 
 use super::application::Application;
 use crate::prompt_summary::{PromptSummary, scaled};
@@ -32,6 +32,8 @@ pub(crate) struct Account {
     has_node: bool,
     /// The engine's speed, as the router has learnt it.
     pub(crate) tokens_per_s: u32,
+    /// The engine, if the router follows its device, and the prompt's chunks.
+    pub(crate) on_device: Option<(EndpointId, usize)>,
 }
 
 impl Account {
@@ -55,6 +57,7 @@ impl Account {
             scale: prompt.scale(),
             has_node: false,
             tokens_per_s: 0,
+            on_device: None,
         }
     }
 

@@ -6,6 +6,7 @@ import { bar, count, make, percent, short, table, time } from "./dom.js";
 
 const COLOURS = { device: "device", cache: "device", memory: "tiers", drive: "tiers", peer: "tiers", bucket: "tiers", computed: "wait", unknown: "computed", new: "wait" };
 const at = (id) => document.getElementById(id);
+const cents = (number) => number?.toFixed(2).replace("-0.00", "0.00");
 const section = (id, kind, title, ...children) => make("section", { id, class: kind }, make("h2", {}, title), ...children);
 const scrolls = (name, ...of) => make("div", { class: "scrolls", tabindex: "0", role: "group", "aria-label": name }, table(...of));
 // Only for weft's own sentences, which have settings in backticks.
@@ -37,7 +38,7 @@ function groups([label, all]) {
     const query = new URLSearchParams(location.search);
     query.set(label, name);
     const lost = reasons.filter((reason) => reason.name !== "new").reduce((sum, reason) => sum + reason.tokens, 0);
-    return { cells: [make("a", { href: `?${query}` }, name), count(requests), short(tokens), percent(hits, 1), short(saved.tokens), saved.gpu_hours.toFixed(2), saved.money?.toFixed(2), short(lost)] };
+    return { cells: [make("a", { href: `?${query}` }, name), count(requests), short(tokens), percent(hits, 1), short(saved.tokens), cents(saved.gpu_hours), cents(saved.money), short(lost)] };
   });
   const heads = [label, "#requests", "#prompt tokens", "#hits", "#saved tokens", "#GPU-hours", "#money", "#computed again"];
   return section(`by-${label}`, "wide", `By ${label}`, scrolls(`by ${label}`, heads, rows));

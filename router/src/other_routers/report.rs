@@ -25,13 +25,8 @@ use crate::gateway::Gateway;
 /// Longest wait for another router's counts. It may itself wait twice for a node that hangs.
 const COUNTS_WITHIN: Duration = Duration::from_secs(3);
 
-/// The report of all routers and nodes, for the admin port.
-pub(crate) fn report_pages(fabric: Option<Fabric>, gateway: &Arc<Gateway>) -> [Page; 2] {
-    let gateway = Arc::clone(gateway);
-    weft_report::pages(move |span| gather(fabric.clone(), Arc::clone(&gateway), span))
-}
-
-async fn gather(fabric: Option<Fabric>, gateway: Arc<Gateway>, span: Span) -> Findings {
+/// What all routers and nodes have counted in a span.
+pub(crate) async fn gather(fabric: Option<Fabric>, gateway: Arc<Gateway>, span: Span) -> Findings {
     let accounting = &gateway.accounting;
     let others = gateway.other_routers.lock().clone();
     let others = join_all(others.into_iter().map(|addr| {

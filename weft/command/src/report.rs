@@ -106,7 +106,7 @@ fn bar(share: f64) -> String {
 
 fn group(group: &Group) -> Vec<String> {
     let again = group.reasons.iter().filter(|part| part.name != Reason::New.as_str()).map(|part| part.tokens).sum();
-    let hours = format!("{:.2}", group.saved.gpu_hours);
+    let hours = format!("{:.2}", group.saved.gpu_hours).replace("-0.00", "0.00");
     vec![
         group.name.clone(),
         group.requests.to_string(),

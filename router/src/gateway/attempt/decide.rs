@@ -15,7 +15,7 @@ use weft_prompts::tag::Tagged;
 use weft_types::EndpointId;
 
 use super::{Gateway, Routing};
-use crate::accounting::Account;
+use crate::accounting::{Account, Accounting};
 use crate::exchange::{Booking, Exchange};
 use crate::explain::{Attempt, Caches, Record};
 use crate::prompt_summary::PromptSummary;
@@ -119,7 +119,7 @@ impl Gateway {
         if let Some(sent) = &mut exchange.sent {
             self.metrics.overall.retries.inc();
             if let Some((account, _)) = &mut sent.account {
-                routing.note_attempt(account, picked.served, &attempt);
+                routing.note_attempt(&self.accounting, account, picked.served, &attempt);
             }
             sent.sent_again(to, attempt);
         } else {
@@ -127,7 +127,7 @@ impl Gateway {
             let paused = sessions.and_then(|known| known.go_on(routing.space(), routing.content()));
             let mut account = self.open_account(routing, guessed.longest);
             if let Some(account) = &mut account {
-                routing.note_attempt(account, picked.served, &attempt);
+                routing.note_attempt(&self.accounting, account, picked.served, &attempt);
             }
             let broken = account.as_ref().and_then(Account::broken);
             let record = Record { paused, broken, ..routing.record(attempt, self.prompts.index_age()) };
@@ -260,14 +260,28 @@ impl Routing {
         Ask { tokens: self.prompt.tokens, beginning, streamed, adapter: self.model.adapter() }
     }
 
-    fn note_attempt(&self, account: &mut Account, served: &Served, attempt: &Attempt) {
+    fn note_attempt(&self, accounting: &Accounting, account: &mut Account, served: &Served, attempt: &Attempt) {
         let Attempt { picked, others, caches, .. } = attempt;
         // What is in the node's own memory comes in time, unless it is evicted first.
         let on_node = caches[0].on_node;
         let loadable = Some(on_node.disk_tokens.max(picked.overlap.peer_tokens)).filter(|it| *it > on_node.host_tokens);
-        let others =
-            others.iter().zip(&caches[1..]).map(|(other, caches)| (other.overlap.device_tokens, caches.is_guess));
+        let (space, chunks) = (self.space(), self.content().chunks());
+        let tokens = |chunks| self.prompt.tokens_sent(Fingerprints::tokens_of(chunks));
+        let mut devices = accounting.devices.lock();
+        let others = others.iter().zip(&caches[1..]).map(|(other, caches)| {
+            let sent = other.overlap.device_tokens;
+            let left = caches.is_guess.then(|| devices.left(&other.endpoint, space, chunks)).flatten();
+            (left.filter(|left| tokens(left.end) < sent).map_or(sent, |left| tokens(left.start)), caches.is_guess)
+        });
         account.sent_to(served, &self.prompt, loadable.unwrap_or(0), others);
+        match picked.estimate.kv_capacity_tokens {
+            Some(_) if served.endpoint.is_reported() => devices.remove(&picked.endpoint),
+            Some(capacity) => {
+                devices.add(&picked.endpoint, capacity as u64, space, chunks);
+                account.on_device = Some((picked.endpoint.clone(), chunks.len()));
+            }
+            None => {}
+        }
         account.tokens_per_s = picked.estimate.prefill_tokens_per_second as u32;
     }
 
