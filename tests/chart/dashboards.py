@@ -75,6 +75,42 @@ def quantiles(metric: str) -> dict[str, str]:
     return {f"p{round(share * 100)}": quantile(share, metric) for share in (0.5, 0.9, 0.99)}
 
 
+def shares(metric: str, by: str, **labels: str) -> str:
+    return f"{rate(metric, by, **labels)} / ignoring ({by}) group_left () {rate(metric, **labels)}"
+
+
+def in_span(metric: str, by: str = "", **labels: str) -> str:
+    """The sum over the dashboard's time span."""
+    return rate(metric, by, **labels).replace("rate(", "increase(").replace("$__rate_interval", "$__range")
+
+
+def by_routers_or_nodes(query: Callable[[str], str]) -> str:
+    """Nodes count the same as routers, but for the application. Their counts are used below another router."""
+    return f'({query("router")}) or ({query("node")} unless on () {gauge(PREFILL)})'
+
+
+def sources(labels: dict[str, dict[str, str]]) -> str:
+    return by_routers_or_nodes(lambda role: shares(f"weft_{role}_prefill_tokens_total", "source", **labels.get(role, {})))
+
+
+def saved(query: Callable[..., str], labels: dict[str, dict[str, str]]) -> str:
+    """GPU time that loads have saved, less their own."""
+    return by_routers_or_nodes(lambda role: " - ".join(
+        query(f"weft_{role}_prefill_gpu_seconds_total", kind=kind, **labels.get(role, {})) for kind in ("saved", "load")
+    ))
+
+
+def curve(tier: str) -> dict[str, str]:
+    return {"{{model}}: {{size}}": f'sort({gauge("weft_router_curve_hit_ratio", "avg", "model, size", tier=tier, model="$model")})'}
+
+
+PREFILL = "weft_router_prefill_tokens_total"
+COMPUTED = "weft_router_computed_tokens_total"
+HITS = "device|memory|drive|peer|bucket|cache"
+# The labels that a reader of the report chooses, and those of them that each role has.
+CHOSEN = {name: f"${name}" for name in ("model", "tenant", "application")}
+CHOSEN_OF = {"router": CHOSEN, "node": {"model": "$model", "tenant": "$tenant"}}
+NO_CURVE = "a router makes it each 5 minutes, from the samples of nodes"
 NO_DISK = "no node has a disk tier"
 NO_BUCKET = "no node has an object tier"
 ALL_PASS = "no request had to wait"
@@ -82,13 +118,11 @@ NO_EVENTS = "no engine's KV events are followed"
 NO_REDIS = "no node has a Redis port"
 BOARDS = {
     "overview": ("weft / Overview", [
-        Panel("Prompt tokens expected in a cache", "percentunit", {
-            "{{source}}": f'{rate("weft_router_matched_tokens_total", "source")} / ignoring (source) group_left () {rate("weft_router_prompt_tokens_total")}',
-        }, "By place: on the engine's device, in its node's memory, at a peer.", stacked=True, width=12),
+        Panel("Where prompt tokens came from", "percentunit", {"{{source}}": sources({})}, "As engines have counted them. Only memory, drive, peer and bucket are weft's.", stacked=True, width=12),
         Panel("Time to first token", "s", {
             f"p{round(share * 100)} {{{{hit}}}}": quantile(share, "weft_router_ttft_seconds", "hit") for share in (0.5, 0.99)
         }, "Of streamed answers, by how much of the prompt was expected to be cached. Counted from the end of the request.", width=12),
-        Panel("Prompt tokens served from caches", "count:tokens/s", {"expected in a cache": rate("weft_router_matched_tokens_total")}, kind="stat", width=6),
+        Panel("Prompt tokens served from caches", "count:tokens/s", {"hits": by_routers_or_nodes(lambda role: rate(f"weft_{role}_prefill_tokens_total", source=HITS))}, kind="stat", width=6),
         Panel("Requests", "reqps", {"{{outcome}}": rate("weft_router_requests_total", "outcome")}, width=6),
         Panel("Engines", "short", {"{{state}}": gauge("weft_router_endpoints", "max", "state")}, "Full, late: others are preferred. Failing: it fails, and no other serves its model. Unheard: it has not listed its models yet. Out: it fails, and gets no requests. Paused: by an operator.", kind="stat", width=6,
               colours={"healthy": ("red", "green"), "failing": ("text", "red"), "out": ("text", "red"), "paused": ("text", "yellow")}),
@@ -96,8 +130,29 @@ BOARDS = {
               words={0: ("none", "red"), 1: ("one", "green")}),
         Panel("Blocks held", "bytes", {"{{tier}}": gauge("weft_node_bytes", "sum", "tier")}, stacked=True, width=12),
         Panel("Distinct blocks in the directory", "short", {"distinct": gauge("weft_metadata_index_blocks", "max")}, width=12),
-        Panel("Engine time saved", "count:engines", {"engines": rate("weft_router_tenant_saved_prefill_seconds_total")}, "Seconds of prefill saved per second: how many more engines would be needed without weft.", width=12),
+        Panel("GPU time saved", "count:GPUs", {"GPUs": saved(rate, {})}, "Seconds of prefill saved per second, beyond the engines' own hits and less the time of loads.", width=12),
         Panel("Versions", "short", {"{{version}}": gauge("weft_build_info", "count", "version")}, "Processes by version. More than one version: an upgrade is in progress.", width=12),
+    ]),
+    "report": ("weft / Report", [
+        Panel("What weft saved", "short", {
+            "GPU-hours": f"({saved(in_span, CHOSEN_OF)}) / 3600", "money": f"({saved(in_span, CHOSEN_OF)}) / 3600 * $price",
+        }, "Beyond the engines' own hits, and less the time of loads. 0 or less: nothing.", kind="stat", width=6),
+        Panel("Where prompt tokens came from", "percentunit", {"{{source}}": sources(CHOSEN_OF)}, "As engines have counted them.", stacked=True, width=9),
+        Panel("Why the rest was computed", "percentunit", {"{{reason}}": shares(COMPUTED, "reason", **CHOSEN)}, "client: it has changed its own prefix.", stacked=True, width=9),
+        Panel("What would have saved most in the last hour", "count:tokens", {
+            "{{action}}: {{fix}}": f'sort_desc(topk(3, {gauge("weft_router_action_gain_tokens", "max", "action, fix")}))',
+        }, "For all requests.", kind="bargauge", width=12, may_be_empty="nothing would help"),
+        Panel("Clients that change their own prefix", "count:tokens", {
+            "{{application}}: {{change}}": f'sort_desc(topk(10, {in_span(COMPUTED, "application, change", reason="client", **CHOSEN)}))',
+        }, "`weft report` says at which message.", kind="bargauge", width=12, may_be_empty="none does"),
+        *(
+            Panel(f"Hits of the last hour, by {tier} a host", "percentunit", curve(tier), kind="bargauge", width=12, may_be_empty=NO_CURVE)
+            for tier in ("memory", "drives")
+        ),
+        *(
+            Panel(f"Hits, by {by}", "percentunit", {"{{" + by + "}}": f"{rate(PREFILL, by, source=HITS, **CHOSEN)} / {rate(PREFILL, by, **CHOSEN)}"})
+            for by in CHOSEN
+        ),
     ]),
     "router": ("weft / Router", [
         Panel("Requests", "reqps", {"{{outcome}}": rate("weft_router_requests_total", "outcome")}, stacked=True),
@@ -124,7 +179,9 @@ BOARDS = {
         Panel("Requests, by tenant", "reqps", {"{{tenant}}": rate("weft_router_tenant_requests_total", "tenant")}, "By name within keys.counted_tenants; all others are counted together.", width=6),
         Panel("Prompt tokens, by tenant", "count:tokens/s", {"{{tenant}}": rate("weft_router_tenant_prompt_tokens_total", "tenant")}, width=6),
         Panel("Cached prompt tokens, by tenant", "count:tokens/s", {"{{tenant}}": rate("weft_router_tenant_loaded_tokens_total", "tenant")}, "Not computed, as reported by the engines.", width=6),
-        Panel("Engine time saved, by tenant", "count:engines", {"{{tenant}}": rate("weft_router_tenant_saved_prefill_seconds_total", "tenant")}, "Seconds of prefill saved per second.", width=6),
+        Panel("GPU time saved, by tenant", "count:GPUs", {
+            "{{tenant}}": " - ".join(rate("weft_router_prefill_gpu_seconds_total", "tenant", kind=kind) for kind in ("saved", "load")),
+        }, "Beyond the engines' own hits, and less the time of loads.", width=6),
         Panel("Prompt tokens", "count:tokens/s", {"prompt": rate("weft_router_prompt_tokens_total"), "expected on {{source}}": rate("weft_router_matched_tokens_total", "source")}, width=12),
         Panel("Memory of the prefix index", "bytes", {"{{instance}}": gauge("weft_follower_index_bytes", "sum", PROCESS)}, width=6),
         Panel("Blocks dropped from the prefix index", "count:blocks/s", {"{{instance}}": rate("weft_follower_evicted_blocks_total", PROCESS)}, "Over 0: index_bytes is too small.", width=6),
@@ -278,6 +335,10 @@ def render(uid: str, title: str, panels: list[Panel]) -> dict:
             }}]
         if panel.kind == "stat":
             options = {"reduceOptions": {"calcs": ["lastNotNull"]}, "textMode": "value_and_name"}
+        if panel.kind == "bargauge":
+            defaults |= {"min": 0, "thresholds": thresholds("blue")}
+            options = {"reduceOptions": {"calcs": ["lastNotNull"]}, "orientation": "horizontal", "displayMode": "basic"}
+        is_instant = panel.kind == "bargauge" or "$__range" in str(panel.queries)
         drawn.append({
             "id": number, "type": panel.kind, "title": panel.title, "description": panel.about, "datasource": source,
             "gridPos": {"x": x, "y": y, "w": panel.width, "h": HEIGHT},
@@ -288,6 +349,7 @@ def render(uid: str, title: str, panels: list[Panel]) -> dict:
             "options": options,
             "targets": [
                 {"refId": chr(ord("A") + index), "datasource": source, "expr": query, "legendFormat": legend}
+                | ({"instant": True} if is_instant else {})
                 for index, (legend, query) in enumerate(panel.queries.items())
             ],
         })
@@ -300,6 +362,10 @@ def render(uid: str, title: str, panels: list[Panel]) -> dict:
          "includeAll": True, "allValue": ".*", "query": f"label_values({present}, namespace)",
          "current": {"text": "All", "value": "$__all"}},
     ]
+    if uid == "report":
+        counted = '{__name__=~"weft_(router|node)_prefill_tokens_total"}'
+        variables += [variables[1] | {"name": name, "label": name.title(), "query": f"label_values({counted}, {name})"} for name in CHOSEN]
+        variables.append({"name": "price", "label": "Price of a GPU-hour", "type": "textbox", "query": "0"})
     return {
         "uid": f"weft-{uid}", "title": title, "tags": ["weft"], "schemaVersion": 39, "editable": False,
         "refresh": "30s", "time": {"from": "now-1h", "to": "now"}, "templating": {"list": variables}, "panels": drawn,

@@ -36,6 +36,10 @@ def voters(total, up, idle=0):
     ]
 
 
+def prefills(hits, computed):
+    return [series("weft_router_prefill_tokens_total", values, source=source) for source, values in (("device", hits), ("computed", computed))]
+
+
 POD = {"pod": "p"}
 # Cases by alert, or by "alert, case": series that fire it, series that must not, when to evaluate, and the alert's
 # labels besides severity and namespace (None: it has no namespace either).
@@ -138,10 +142,11 @@ CASES = {
     "WeftIndexStale, of nodes in a namespace of their own":
         ([series("weft_follower_log_index", "77x60", **POD), series("weft_metadata_applied_entries_total", "0+600x60", pod="m-1", namespace="other")],
          [series("weft_follower_log_index", "77+9x60", **POD), series("weft_metadata_applied_entries_total", "0+600x60", pod="m-1", namespace="other")], "20m", POD),
-    "WeftHitRatioLow": ([series("weft_router_matched_tokens_total", "0+6000x200", source="device", **POD), series("weft_router_prompt_tokens_total", "0+600000x200", **POD)],
-                     [series("weft_router_matched_tokens_total", "0+0x200", source="device", **POD), series("weft_router_prompt_tokens_total", "0+6000x200", **POD)], "90m", {}),
-    "WeftHitRatioDrop": ([series("weft_router_matched_tokens_total", "0+300000x1440 432000000+60000x240", source="device", **POD), series("weft_router_prompt_tokens_total", "0+600000x1700", **POD)],
-                      [series("weft_router_matched_tokens_total", "0+300000x1700", source="device", **POD), series("weft_router_prompt_tokens_total", "0+600000x1700", **POD)], "1640m", {}),
+    "WeftHitRatioLow": (prefills("0+6000x200", "0+594000x200"), prefills("0+0x200", "0+6000x200"), "90m", {}),
+    "WeftHitRatioLow, whatever was predicted": (
+        [*prefills("0+6000x200", "0+594000x200"), series("weft_router_matched_tokens_total", "0+500000x200")],
+        prefills("0+300000x200", "0+300000x200"), "90m", {}),
+    "WeftHitRatioDrop": (prefills("0+300000x1440 432000000+60000x240", "0+300000x1700"), prefills("0+300000x1700", "0+300000x1700"), "1640m", {}),
     "WeftPeersRefused": ([series("weft_transport_refused_peers_total", "0+1x60", reason="untrusted", **POD)], [series("weft_transport_refused_peers_total", "4x60", reason="untrusted", **POD)], "30m", {"reason": "untrusted", **POD}),
     "WeftRenewalFails": ([series("weft_transport_certificate_renewals_total", "0+60x60", outcome="failed", **POD)],
                       [series("weft_transport_certificate_renewals_total", "0x10 2x60", outcome="failed", **POD)], "17m", {"outcome": "failed", **POD}),

@@ -38,7 +38,7 @@ QUERIES = {
 
 
 def plain(query: str) -> str:
-    return query.replace("$__rate_interval", "1m").replace("$namespace", ".*")
+    return re.sub(r"\$\w+", ".*", re.sub(r"\$__\w+", "1m", query).replace("$price", "2.5"))
 
 
 @pytest.mark.parametrize("query", QUERIES.values(), ids=QUERIES)
@@ -140,8 +140,8 @@ def prometheus(tmp_path_factory):
             with urllib.request.urlopen(urllib.request.Request(f"http://{subnet}.31:8080/v1/completions", body, headers), timeout=30) as answer:
                 answer.read()
         asked = time.time()
-        # Wait for two scrapes, a second apart: a new series has no rate before that.
-        await_that("all are scraped since", lambda: ask(base, "/query", query=f"min(timestamp(up)) > {asked + 1}")["result"])
+        # Wait for two scrapes, a second apart: a new series has no rate before that. Routers count a little later.
+        await_that("all are scraped since", lambda: ask(base, "/query", query=f"min(timestamp(up)) > {asked + 2}")["result"])
         yield base
     finally:
         for process in reversed(started):
