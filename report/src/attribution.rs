@@ -40,8 +40,8 @@ pub struct Foreknowledge {
     pub loadable: u32,
     /// In another engine's own cache.
     pub elsewhere: u32,
-    /// The same by any guess.
-    pub maybe_elsewhere: u32,
+    /// The same for the engine that the router would have picked instead if there were no nodes.
+    pub without_nodes: u32,
     /// Computed by engines that do not share with this one.
     pub apart: u32,
     /// Computed before.
@@ -78,9 +78,7 @@ impl Tally {
             hit += tokens;
         }
         tally.explain(hit..counts.tokens, known);
-        // Without nodes, the request could have gone to the engine that had these.
-        let moved = known.maybe_elsewhere.saturating_sub(hit - tally.from(Source::Peer) as u32);
-        tally.saved_tokens = tally.loaded_tokens() - tally.from(Source::Peer).min(moved.into());
+        tally.saved_tokens = hit.saturating_sub(counts.device.max(known.without_nodes)).into();
         if tokens_per_s > 0 {
             let seconds = |tokens: u64| tokens as f64 / f64::from(tokens_per_s) * f64::from(gpus);
             tally.saved_seconds = seconds(tally.saved_tokens);
@@ -156,10 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn what_any_engine_had_itself_is_no_saving() {
-        let known = Foreknowledge { maybe_elsewhere: 800, ..Foreknowledge::default() };
+    fn what_the_engine_of_a_router_alone_had_is_no_saving() {
+        let known = Foreknowledge { without_nodes: 800, ..Foreknowledge::default() };
         let tally = tally(2_000, 100, [300, 0, 600, 0], &known);
-        assert_eq!((tally.saved_tokens, tally.saved_seconds, tally.load_seconds), (500, 1.0, 0.1));
+        assert_eq!((tally.saved_tokens, tally.saved_seconds, tally.load_seconds), (200, 0.4, 0.1));
     }
 
     proptest! {
@@ -171,7 +169,7 @@ mod tests {
             [device, tolerance, loaded @ ..] in prop::array::uniform6(0..1_u32 << 29),
         ) {
             let broken = Some(Break { change: PrefixChange::Tools, message: 0, tokens: start..end });
-            let known = Foreknowledge { loadable, elsewhere, maybe_elsewhere: elsewhere, apart, seen, tolerance, broken };
+            let known = Foreknowledge { loadable, elsewhere, without_nodes: elsewhere, apart, seen, tolerance, broken };
             let tally = tally(tokens, device, loaded, &known);
             prop_assert_eq!((tally.tokens(), tally.reasons.iter().sum()), (tokens.into(), tally.from(Source::Computed)));
             prop_assert_eq!(tally.breaks.iter().map(|one| one.tokens).sum::<u64>(), tally.because(Reason::Client));

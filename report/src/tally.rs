@@ -122,10 +122,6 @@ impl Tally {
         sum(self.sources.into_iter().take(Source::Computed as usize))
     }
 
-    pub(crate) fn loaded_tokens(&self) -> u64 {
-        sum(Source::LOADED.map(|source| self.from(source)))
-    }
-
     /// Adds other requests.
     pub fn add(&mut self, other: &Self) {
         add([&mut self.requests, &mut self.saved_tokens], [other.requests, other.saved_tokens]);

@@ -143,6 +143,11 @@ class SchedulerHalf:
             self._checks.sample(self.origins.verifier, tracked.prefix, tracked.local_tokens, tokens)
             if not tokens:
                 self.origins.verifier.count_request()
+        self._admit(tracked)
+
+    def _admit(self, tracked: Tracked) -> None:
+        """Decide whether a request's blocks may be stored, and announce them."""
+        request = tracked.request
         if not request.num_computed_tokens:
             # With windows or recurrent states, a request may get cached pages beyond the hit of which connectors are told.
             has_own_hit = tracked.local_tokens > 0 or not self._plan.is_divisible

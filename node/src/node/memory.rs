@@ -230,7 +230,7 @@ mod tests {
             [(32, 1, 16, 16), (32, 1, 2048, 10_240), (1024, 8, 28_672, 102_400), (2048, 24, 1024, 1024)]
         {
             // `weft.overhead` in charts/weft/templates/_helpers.tpl, in MiB.
-            let chart = 1888 + host * 1024 / 208 + 64 * drives as u64 + disk / 4 + (object / 4).min(8192);
+            let chart = 1888 + host * 1024 / 208 + 64 * drives as u64 + disk * 5 / 16 + (object / 4).min(8192);
             let config = with_all(host, drives, disk, object);
             let beside = beside(&config, Indexes::wanted(&config));
             assert!(sum(&beside) + tables(host << 30) <= chart << 20, "{chart} MiB: {beside:?}");

@@ -151,6 +151,9 @@ pub struct Terms {
     pub costs: Costs,
     /// Their sum.
     pub cost_seconds: f64,
+    /// What that would be if there were no nodes.
+    #[serde(skip)]
+    pub cost_without_nodes_seconds: f64,
 }
 
 /// The terms of a cost, in weighted seconds: none of them is a predicted time.
@@ -271,7 +274,7 @@ pub(crate) fn score(
     let with = |source| {
         let terms = predict(request, engine, prefix, room, source, priors);
         let costs = weigh(request, engine, prefix, &terms, weights, priors);
-        Terms { costs, cost_seconds: costs.sum(), ..terms }
+        Terms { costs, cost_seconds: costs.sum(), cost_without_nodes_seconds: costs.sum() - costs.copies, ..terms }
     };
     let [nothing, loads @ ..] = Source::ALL;
     let Overlap { device_tokens, local_tokens, peer_tokens } = prefix.overlap;
@@ -287,7 +290,7 @@ pub(crate) fn score(
             _ => f64::from(next.local_tokens) / engine.local_tokens_per_second,
         };
         if load_seconds <= without.compute_seconds - next.compute_seconds && next.cost_seconds < best.cost_seconds {
-            best = next;
+            best = Terms { cost_without_nodes_seconds: best.cost_without_nodes_seconds, ..next };
         }
         without = next;
     }

@@ -62,20 +62,21 @@ impl Account {
     }
 
     /// The request goes to an endpoint whose node can fetch so many tokens. `others`: those on each other endpoint's device, and
-    /// whether that is a guess.
+    /// whether that is a guess. `without_nodes`: see [`Foreknowledge::without_nodes`].
     pub(crate) fn sent_to(
         &mut self,
         served: &Served,
         prompt: &Prompt,
         loadable: u32,
+        without_nodes: u32,
         others: impl Iterator<Item = (u32, bool)>,
     ) {
         self.has_node = served.node.is_some();
         let known = &mut self.known;
         known.loadable = loadable;
+        known.without_nodes = without_nodes;
         known.apart = prompt.under_other_keys(served);
         for (tokens, is_guess) in others {
-            known.maybe_elsewhere = known.maybe_elsewhere.max(tokens);
             // What an engine with a node still has is in the index.
             if tokens > known.apart && !(is_guess && self.has_node) {
                 known.elsewhere = known.elsewhere.max(tokens);
@@ -133,7 +134,7 @@ impl Account {
         Foreknowledge {
             loadable: same_blocks(self.known.loadable),
             elsewhere: if is_respelt { 0 } else { same_blocks(self.known.elsewhere) },
-            maybe_elsewhere: listed(self.known.maybe_elsewhere),
+            without_nodes: listed(self.known.without_nodes),
             apart: listed(self.known.apart),
             seen: exactly_seen.map_or(guessed, listed),
             tolerance: exactly_seen.map_or(guessed / IMPRECISION + block.max(Fingerprints::CHUNK_TOKENS), |_| 0),

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use tracing::debug;
 use weft_engines::endpoint::{Eligibility, Endpoint, Number, PrefillRole};
 use weft_engines::models::Served;
-use weft_policy::{Ask, Candidate, Decision, Terms};
+use weft_policy::{Ask, Candidate, Considered, Decision, Terms};
 use weft_prompts::fingerprints::Fingerprints;
 use weft_prompts::history;
 use weft_prompts::prefetch_hints::Hint;
@@ -268,12 +268,16 @@ impl Routing {
         let (space, chunks) = (self.space(), self.content().chunks());
         let tokens = |chunks| self.prompt.tokens_sent(Fingerprints::tokens_of(chunks));
         let mut devices = accounting.devices.lock();
-        let others = others.iter().zip(&caches[1..]).map(|(other, caches)| {
+        let on_device = |(other, caches): (&Considered, &Caches)| {
             let sent = other.overlap.device_tokens;
             let left = caches.is_guess.then(|| devices.left(&other.endpoint, space, chunks)).flatten();
             (left.filter(|left| tokens(left.end) < sent).map_or(sent, |left| tokens(left.start)), caches.is_guess)
-        });
-        account.sent_to(served, &self.prompt, loadable.unwrap_or(0), others);
+        };
+        let others = others.iter().zip(&caches[1..]);
+        let cost = |one: &Considered| one.terms.cost_without_nodes_seconds;
+        let cheaper = others.clone().filter(|(other, _)| cost(other) < cost(picked));
+        let without_nodes = cheaper.min_by(|a, b| cost(a.0).total_cmp(&cost(b.0))).map_or(0, |it| on_device(it).0);
+        account.sent_to(served, &self.prompt, loadable.unwrap_or(0), without_nodes, others.map(on_device));
         match picked.estimate.kv_capacity_tokens {
             Some(_) if served.endpoint.is_reported() => devices.remove(&picked.endpoint),
             Some(capacity) => {
