@@ -94,7 +94,7 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 # Runs a stage of the tests, and prints its time and that of the CPU.
 timed = @bash -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; time ( $(2) )'
 
-.PHONY: twins stage-twins build check rivals engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
+.PHONY: twins stage-twins build check rivals report engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
@@ -113,6 +113,9 @@ endif
 
 rivals: engine-tools fault-tools $(if $(PROGRAMS),,release) ## replay agents on real engines, alone and with weft, vLLM's offloading and LMCache (TRACE=…; MODEL=…; ARGS='--only weft'; PROGRAMS=folder of built ones)
 	@$(call real,$(or $(PROGRAMS),$(dir $(RELEASED))),rivals) $(if $(TRACE),--trace '$(TRACE)')
+
+report: engine-tools build ## check `weft report` against real engines: their counters, a run without nodes, and other sizes of memory (ARGS='--seed 1')
+	@$(call real,$(BUILT)/debug,report)
 
 build: setup ## build weft, weft-lab and the Python module, as tests use them
 	$(WEFT_FOR_TESTS) --lib

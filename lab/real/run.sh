@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs what a script of this folder needs, and runs it: run.sh ENGINES BUILT up|rivals [ARGUMENT…]
+# Installs what a script of this folder needs, and runs it: run.sh ENGINES BUILT up|rivals|report [ARGUMENT…]
 # ENGINES is the folder for the installation. BUILT has weft, weft-lab and the wheel's library.
 set -eu
 ENGINES=$1 BUILT=$2 SCRIPT=$3

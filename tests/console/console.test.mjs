@@ -239,6 +239,43 @@ for (const colorScheme of ["light", "dark"]) {
   });
 }
 
+test("the report names a client that changes its prefix, and its name stays text", async () => {
+  const name = "<img/src=x/onerror=alert(1)>&model=`x`";
+  const messages = [];
+  for (let turn = 0; turn < 4; turn++) {
+    messages.push({ role: "user", content: `Step ${turn} of the work. `.repeat(80) });
+    const answer = await fetch(`http://${SUBNET}.31:8080/v1/chat/completions`, {
+      method: "POST",
+      headers: { "content-type": "application/json", "user-agent": name },
+      body: JSON.stringify({ model: "sim-8b", max_tokens: 4, messages: [{ role: "system", content: `It is 9:0${turn}.` }, ...messages] }),
+    });
+    messages.push((await answer.json()).choices[0].message);
+  }
+  for (const colorScheme of ["light", "dark"]) {
+    const { page, complaints } = await open({ colorScheme });
+    await page.locator("header").getByRole("link", { name: /report/i }).click();
+    const broken = await page.locator("#breaks tbody").innerText();
+    assert.ok(broken.includes(name), broken);
+    assert.match(broken, /changes its system prompt\s+in message 1/);
+    assert.match(await page.locator("#actions").innerText(), /move what varies/);
+    assert.equal(await page.locator("svg.curve").count(), 2);
+    assert.equal(await page.locator("img").count(), 0);
+    await page.evaluate((await import("node:fs")).readFileSync(axe, "utf8"));
+    assert.deepEqual((await page.evaluate(() => window.axe.run())).violations.map(({ id }) => id), []);
+    if (SHOTS) await page.screenshot({ path: join(SHOTS, `report-${colorScheme}.png`), fullPage: true });
+
+    await page.locator("#by-application").getByRole("link", { name }).click();
+    await page.locator("#who", { hasText: /^4 requests/ }).waitFor();
+    await page.setViewportSize({ width: 390, height: 840 });
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);
+    assert.deepEqual(complaints, []);
+    await page.getByLabel("since").fill("yesterday");
+    await page.keyboard.press("Enter");
+    await page.locator("#verdict .bad", { hasText: "such as 30m" }).waitFor();
+    await page.close();
+  }
+});
+
 test("the theme is the reader's, and stays", async () => {
   const { page } = await open({ colorScheme: "light" });
   const back = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);

@@ -50,6 +50,14 @@ pub fn post_as(url: &str, key: &str, body: &Value) -> Result<(u16, Value)> {
     post_with(Request::builder().header("x-api-key", key), url, body)
 }
 
+/// Like [`post`], with this user agent.
+///
+/// # Errors
+/// See [`post`].
+pub fn post_by(url: &str, agent: &str, body: &Value) -> Result<(u16, Value)> {
+    post_with(Request::builder().header("user-agent", agent), url, body)
+}
+
 /// Sends a POST request with JSON to `address`, and does not wait for the answer. Dropping the returned stream cancels
 /// the request.
 ///

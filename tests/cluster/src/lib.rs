@@ -21,7 +21,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub use contract::{contract, engine, fill, first_wrong, prompt};
-pub use http::{begin, get, metric, post, post_as};
+pub use http::{begin, get, metric, post, post_as, post_by};
 pub use process::{Running, alive, ended, kill, output, python_module, weft};
 pub use replay::Replay;
 
@@ -279,7 +279,7 @@ impl Cluster {
         let log =
             fs::OpenOptions::new().create(true).append(true).open(self.state().join(format!("logs/{name}.log")))?;
         let child = Command::new(weft())
-            .arg(role)
+            .arg(if role == "engine" { "engine-sim" } else { role })
             .arg("--config")
             .arg(self.state().join(format!("config/{name}.toml")))
             .stdin(Stdio::null())

@@ -47,5 +47,6 @@ fn a_prefix_is_fetched_from_another_node_before_the_engine_asks() {
     await_metric(&node, &format!("weft_node_prefetched_blocks_total {BLOCKS}"));
     cluster.resume("engine-2").unwrap();
     let loaded = answered.join().unwrap();
-    assert_eq!((&loaded["host"], &loaded["peer"]), (&json!(BLOCKS * 64), &json!(0)), "{loaded}");
+    // They are in memory by now, but count under the place that had them.
+    assert_eq!((&loaded["peer"], &loaded["host"]), (&json!(BLOCKS * 64), &json!(0)), "{loaded}");
 }

@@ -30,5 +30,6 @@ mod tenants_are_isolated;
 mod tenants_share_what_is_public;
 mod the_group_is_lost;
 mod the_leader_is_killed;
+mod the_report_agrees_with_engines;
 mod two_routers_share_engines;
 mod up_leaves_nothing_behind;

@@ -11,6 +11,8 @@ use std::{fs, path};
 
 use weft_cluster_tests::{Cluster, await_that, get, weft};
 
+use crate::the_report_agrees_with_engines::ask;
+
 const HEAD: &str = "# Metrics\n\n\
     Every process exports them on its admin port, at `/metrics`. Each series is there from the start, at zero, unless its labels\n\
     say otherwise. Times are in seconds, sizes in bytes; histograms come with `_bucket`, `_sum` and `_count`. No label holds a\n\
@@ -73,9 +75,18 @@ fn beside(role: &str, admin: &str, sets: &[String]) -> BTreeMap<String, Family> 
 fn metrics_docs_are_those_of_running_processes() {
     let cluster = Cluster::start(&[]).unwrap();
     let subnet = cluster.subnet();
+    // The report's metrics appear with the requests that they are about.
+    for turn in 0..3 {
+        ask(&cluster.router(), "clock", 0, turn);
+    }
+    let has_action = || get(&format!("{}/metrics", cluster.router_admin())).unwrap().1.contains("action_gain_tokens{");
+    await_that("the report has an action", || Ok(has_action().then_some(()))).unwrap();
+    let node = [21, 22].into_iter().find(|host| {
+        get(&format!("http://{subnet}.{host}:7411/metrics")).unwrap().1.contains("weft_node_prefill_tokens_total{")
+    });
     let mut text = HEAD.to_owned();
     let [_, node, router] =
-        [("metadata", 11, 7401), ("node", 21, 7411), ("router", 31, 7421)].map(|(role, host, port)| {
+        [("metadata", 11, 7401), ("node", node.unwrap(), 7411), ("router", 31, 7421)].map(|(role, host, port)| {
             let (status, exported) = get(&format!("http://{subnet}.{host}:{port}/metrics")).unwrap();
             assert_eq!(status, 200, "{exported}");
             let families = families(&exported);

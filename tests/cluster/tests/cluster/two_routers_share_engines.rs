@@ -8,10 +8,13 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
+use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use weft_cluster_tests::{Running, await_that, begin, get, metric, post, subnet};
+
+use crate::the_report_agrees_with_engines::ask;
 
 const ENGINES: u64 = 8;
 /// Number of rounds. In each, there are as many requests in flight as engines.
@@ -152,4 +155,26 @@ fn no_engine_gets_more_than_its_share_of_a_load_at_both() {
     let had = shared.count(&["time_to_first_token_seconds_count"]);
     assert_eq!(had.iter().sum::<u64>(), CLIENTS * REQUESTS);
     assert!(is_even(&had), "{had:?}");
+}
+
+#[test]
+fn each_reports_the_requests_of_both_and_a_prefix_that_changes_between_them() {
+    let shared = Shared::start(100_000, 100_000.0);
+    let mut conversations = 0;
+    let report =
+        |router| serde_json::from_str::<Value>(&get(&format!("http://{router}:7421/report")).unwrap().1).unwrap();
+    await_that("a change is seen", || {
+        for (turn, router) in (2..).zip(&shared.routers) {
+            ask(&format!("http://{router}:8080"), "clock", conversations, turn);
+            // Routers tell each other of their turns each second.
+            thread::sleep(Duration::from_millis(1500));
+        }
+        conversations += 1;
+        Ok((report(&shared.routers[0])["breaks"][0]["change"] == "system_prompt").then_some(()))
+    })
+    .unwrap();
+    for report in shared.routers.iter().map(report) {
+        assert_eq!([&report["routers"], &report["total"]["requests"]], [2, 2 * conversations], "{report}");
+        assert!(report["verdict"].as_str().unwrap().starts_with("There are no nodes"), "{report}");
+    }
 }
