@@ -102,7 +102,7 @@ node:
   checkHosts: true
   # Shared memory for blocks on each GPU host, such as `1TiB`; or a share of the smallest such host, such as `50%`, for which Helm has to list the nodes. Give it at least as much as the KV cache on the GPUs of a host: the default suits one GPU. It is allocated completely at start.
   hostMemory: 32GiB
-  # Memory of the daemon in addition to `hostMemory`. Default: what it needs to fill the tiers below with small blocks: about 2GiB, 5GiB for each TiB of `hostMemory`, and 256MiB for each TiB of them. With less, its indexes are smaller; a daemon with too little refuses to start, and reports the reason.
+  # Memory of the daemon in addition to `hostMemory`. Default: what it needs to fill the tiers below with small blocks: about 2GiB, 5GiB for each TiB of `hostMemory`, 320MiB for each TiB of disk, and 256MiB for each of the bucket. With less, its indexes are smaller; a daemon with too little refuses to start, and reports the reason.
   overhead: ""
   # Whether to use reserved huge pages of 2 MiB. Enable this if the hosts have reserved huge pages: the daemon always uses them if there are any, but Kubernetes allows this only for pods that request them.
   hugePages: false

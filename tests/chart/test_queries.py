@@ -135,10 +135,13 @@ def prometheus(tmp_path_factory):
         await_that("all were scraped a few times", lambda: len(ask(base, "/query", query="count_over_time(up[1m]) > 4")["result"]) == expected)
         # Send some requests during the scrapes, so that rates are not empty.
         body = json.dumps({"model": "sim-8b", "prompt": "word " * 600, "max_tokens": 2, "stream": True, "stream_options": {"include_usage": True}}).encode()
-        for _ in range(10):
+        for number in range(10):
             headers = {"content-type": "application/json"}
             with urllib.request.urlopen(urllib.request.Request(f"http://{subnet}.31:8080/v1/completions", body, headers), timeout=30) as answer:
                 answer.read()
+            if number == 0:
+                # An application's series begin with its first request, which is in no rate.
+                await_that("it is scraped", lambda: ask(base, "/query", query='{application="Python-urllib"}')["result"])
         asked = time.time()
         # Wait for two scrapes, a second apart: a new series has no rate before that. Routers count a little later.
         await_that("all are scraped since", lambda: ask(base, "/query", query=f"min(timestamp(up)) > {asked + 2}")["result"])

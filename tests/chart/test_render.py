@@ -233,7 +233,7 @@ def test_each_drive_is_mounted_and_the_node_gets_memory_for_their_index():
         mounted = {mount["mountPath"]: hosts[mount["name"]] for mount in pod["containers"][0]["volumeMounts"]}
         config = tomllib.loads(objects["ConfigMap/weft-node"]["data"]["weft.toml"])
         assert [mounted[path] for path in config["disk"]["path"]] == ["/mnt/a", "/mnt/b"]
-        assert pod["containers"][0]["resources"]["limits"]["memory"] == f"{32 * 1024 + 2045 + 2 * 64 + 28 * 256}Mi"
+        assert pod["containers"][0]["resources"]["limits"]["memory"] == f"{32 * 1024 + 2045 + 2 * 64 + 28 * 320}Mi"
 
 
 def test_a_rollout_of_nodes_takes_as_many_at_a_time_as_it_may(default, everything):
