@@ -257,7 +257,7 @@ test("the report names a client that changes its prefix, and its name stays text
     const broken = await page.locator("#breaks tbody").innerText();
     assert.ok(broken.includes(name), broken);
     assert.match(broken, /changes its system prompt\s+in message 1/);
-    assert.match(await page.locator("#actions").innerText(), /move what varies/);
+    assert.match(await page.locator("#actions").innerText(), /Move what varies/);
     assert.equal(await page.locator("svg.curve").count(), 2);
     assert.equal(await page.locator("img").count(), 0);
     await page.evaluate((await import("node:fs")).readFileSync(axe, "utf8"));
