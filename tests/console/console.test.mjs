@@ -243,7 +243,8 @@ test("the report names a client that changes its prefix, and its name stays text
   const name = "<img/src=x/onerror=alert(1)>&model=`x`";
   const messages = [];
   for (let turn = 0; turn < 4; turn++) {
-    messages.push({ role: "user", content: `Step ${turn} of the work. `.repeat(80) });
+    // Long enough for some blocks to be in the sample for the curves.
+    messages.push({ role: "user", content: `Step ${turn} of the work. `.repeat(600) });
     const answer = await fetch(`http://${SUBNET}.31:8080/v1/chat/completions`, {
       method: "POST",
       headers: { "content-type": "application/json", "user-agent": name },

@@ -265,7 +265,8 @@ impl Routing {
         // What is in the node's own memory comes in time, unless it is evicted first.
         let on_node = caches[0].on_node;
         let loadable = Some(on_node.disk_tokens.max(picked.overlap.peer_tokens)).filter(|it| *it > on_node.host_tokens);
-        let (space, chunks) = (self.space(), self.content().chunks());
+        let space = self.space();
+        let chunks = self.content().chunks();
         let tokens = |chunks| self.prompt.tokens_sent(Fingerprints::tokens_of(chunks));
         let mut devices = accounting.devices.lock();
         let on_device = |(other, caches): (&Considered, &Caches)| {

@@ -73,7 +73,8 @@ fn beside(role: &str, admin: &str, sets: &[String]) -> BTreeMap<String, Family> 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a switch for the developer, not configuration")]
 fn metrics_docs_are_those_of_running_processes() {
-    let cluster = Cluster::start(&[]).unwrap();
+    // With so little memory, all blocks are in the sample for the curve.
+    let cluster = Cluster::start(&["--host-memory", "12MiB"]).unwrap();
     let subnet = cluster.subnet();
     // The report's metrics appear with the requests that they are about.
     for turn in 0..3 {
