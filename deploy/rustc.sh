@@ -22,8 +22,10 @@ esac
 # The programs' build script is no program.
 [ "$CARGO_PKG_NAME ${CARGO_CRATE_NAME-}" != 'weft build_script_build' ] || exec "$@"
 case $CARGO_PKG_NAME in
-weft-router | weft-engines | weft-prompts | weft-policy | weft-tokens | weft-types | weft-allocator | tokio | hyper | http | \
-    httparse | bytes | mio | arc-swap | atomic-waker | futures-util | prometheus | want) kind=profiled code=linker-plugin-lto ;;
+weft-router | weft-engines | weft-prompts | weft-policy | weft-tokens | weft-types | weft-allocator | weft-report | \
+    weft-conversations | tokio | hyper | http | httparse | bytes | mio | arc-swap | atomic-waker | futures-util | prometheus | want)
+    kind=profiled code=linker-plugin-lto
+    ;;
 *) kind=$CARGO_PKG_NAME code=embed-bitcode=no ;;
 esac
 # Elsewhere, Rust's default linker is not lld, which is the one that can optimise. There, all crates are optimised together.
