@@ -26,7 +26,6 @@ mod disk;
 mod fleets;
 mod index;
 mod links;
-mod lru;
 mod node;
 mod random;
 mod replica;

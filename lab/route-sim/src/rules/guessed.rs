@@ -1,12 +1,13 @@
 //! How other routers guess the caches of engines that send no KV events.
 
-use crate::lru::LruList;
+use lru::LruCache;
+
 use crate::{Setup, View, Workload};
 
 /// llm-d's approximate index: the blocks that were last routed to each replica, as many as its cache holds.
 #[derive(Debug)]
 pub(super) struct LruIndex {
-    routed: Vec<LruList>,
+    routed: Vec<LruCache<u32, ()>>,
     capacity: usize,
 }
 
@@ -14,23 +15,22 @@ impl LruIndex {
     pub(super) fn new(setup: &Setup, workload: &Workload) -> Self {
         let tokens = setup.engine.device_tokens + setup.host.map_or(0, |host| host.tokens);
         Self {
-            routed: (0..setup.replicas).map(|_| LruList::new(workload.blocks)).collect(),
+            routed: (0..setup.replicas).map(|_| LruCache::unbounded()).collect(),
             capacity: (tokens / u64::from(workload.block_tokens)) as usize,
         }
     }
 
     pub(super) fn leading_blocks(&self, view: &View<'_>, replica: usize) -> usize {
-        view.request.blocks.iter().take_while(|block| self.routed[replica].contains(**block)).count()
+        view.request.blocks.iter().take_while(|block| self.routed[replica].contains(*block)).count()
     }
 
     pub(super) fn add(&mut self, view: &View<'_>, replica: usize) {
         let routed = &mut self.routed[replica];
         for block in view.request.blocks.iter().rev() {
-            routed.remove(*block);
-            routed.push(*block);
+            routed.put(*block, ());
         }
         while routed.len() > self.capacity {
-            routed.pop_oldest();
+            routed.pop_lru();
         }
     }
 }
