@@ -28,6 +28,7 @@
 //! - credentials: the store's client takes them from the provider's environment variables or from the host's identity,
 //!   and no other code sees them.
 
+mod batches;
 mod bucket;
 mod config;
 mod deleted;
@@ -39,6 +40,7 @@ mod listing;
 #[cfg(test)]
 mod mock;
 mod notices;
+mod offers;
 mod pack;
 mod packs;
 mod read;
@@ -61,14 +63,15 @@ use weft_service::log_limit::OnceAMinute;
 use weft_store::AtRestKeys;
 use weft_types::{BlockHash, ByteSize};
 
+use self::batches::{Batches, WAITING_BYTES_MAX};
 use self::bucket::Provider;
 use self::config::Bucket;
 pub use self::config::{ObjectConfig, ObjectFault};
 use self::deleted::Retention;
 pub use self::deleted::{AskBucket, BucketRequest, BucketResponse};
+use self::offers::Taking;
 use self::packs::Packs;
 pub(crate) use self::room::BucketLimit;
-use self::write::{Batches, Taking, WAITING_BYTES_MAX};
 use crate::admission;
 use crate::breaker::Breaker;
 use crate::metrics::ObjectMetrics;

@@ -90,7 +90,6 @@ pub(crate) struct ReporterHandle {
 /// What the reporter reports.
 pub(crate) struct Sources {
     pub(crate) tiers: Tiers,
-    /// `None` without a disk tier.
     pub(crate) openings: Arc<Openings>,
     /// Notified whenever there is something to report.
     pub(crate) changed: Arc<Notify>,
