@@ -83,6 +83,7 @@ pub struct Engine<B> {
     /// That count when the last step began.
     planned: u64,
     progress: Vec<Progress>,
+    outdated: Vec<(u64, usize)>,
 }
 
 /// Steps that are computed now. There is more than one only while nothing but their duration changes.
@@ -102,6 +103,8 @@ struct Sequence<B> {
     ready: u64,
     /// Blocks that were loaded for it, by their position in the prompt.
     loaded: Range<usize>,
+    /// See [`Engine::watch`].
+    is_watched: bool,
     /// Where it found its cached part when it first ran. What it finds of its own work after it was sent back to the queue
     /// was not spared.
     sources: Option<Sources>,
@@ -123,6 +126,13 @@ impl<B> Sequence<B> {
         self.request.prompt_tokens + self.generated - self.computed
     }
 
+    /// Whether the device has lost blocks since its lookup, or has got the one at which that ended.
+    fn has_outdated_lookup(&self, block_tokens: u32) -> bool {
+        let reused = self.named.len();
+        let has_moved = reused < self.loaded.start || reused > self.loaded.end;
+        self.is_watched && self.sources.is_none() && has_moved && self.missing() > block_tokens
+    }
+
     fn order(&self) -> (u64, u64) {
         (self.request.turn, self.arrival)
     }
@@ -142,6 +152,7 @@ impl<B: Copy + Eq + Hash> Engine<B> {
             arrived: 0,
             planned: 0,
             progress: Vec::new(),
+            outdated: Vec::new(),
         }
     }
 
@@ -159,6 +170,7 @@ impl<B: Copy + Eq + Hash> Engine<B> {
             arrival: self.arrived,
             ready: self.arrived,
             loaded: 0..0,
+            is_watched: false,
             sources: None,
             computed: 0,
             generated: 0,
@@ -177,6 +189,20 @@ impl<B: Copy + Eq + Hash> Engine<B> {
             sequence.loaded = blocks;
             sequence.request.loads = false;
         }
+    }
+
+    /// A waiting request is looked up from this block on. If that is [outdated](Self::take_outdated) by its turn, it waits for
+    /// another load, as with weft's connector (`lookups.py`).
+    pub fn watch(&mut self, number: u64, first_block: usize) {
+        if let Some(sequence) = self.waiting.iter_mut().rfind(|sequence| sequence.request.number == number) {
+            sequence.loaded = first_block..first_block;
+            sequence.is_watched = true;
+        }
+    }
+
+    /// The requests that have to be looked up again, each with the first block that it lacks.
+    pub fn take_outdated(&mut self) -> Vec<(u64, usize)> {
+        std::mem::take(&mut self.outdated)
     }
 
     /// Removes a request that nobody waits for any more.
@@ -359,10 +385,18 @@ impl<B: Copy + Eq + Hash> Engine<B> {
             let tokens = sequence.missing().min(*budget);
             let reach = sequence.computed + tokens;
             let fits = sequence.missing().div_ceil(self.limits.block_tokens) as usize <= self.memory.room();
-            if !fits || !cover(&mut self.memory, sequence, self.limits.block_tokens, reach) {
+            let is_outdated = fits && sequence.has_outdated_lookup(self.limits.block_tokens);
+            if is_outdated {
+                sequence.request.loads = true;
+                self.outdated.push((sequence.request.number, sequence.named.len()));
+            }
+            if is_outdated || !fits || !cover(&mut self.memory, sequence, self.limits.block_tokens, reach) {
                 self.memory.release(&sequence.named, sequence.unnamed);
                 sequence.named.clear();
                 (sequence.unnamed, sequence.computed) = (0, 0);
+                if is_outdated {
+                    continue;
+                }
                 return;
             }
             sequence.sources.get_or_insert(sources);

@@ -77,6 +77,8 @@ pub(crate) struct Settings {
 struct Got {
     tokens: u32,
     sources: Sources,
+    /// It has to be looked up again, from this block on.
+    lacks_from: Option<usize>,
 }
 
 /// A request's place at the accelerator, which is released on drop.
@@ -173,21 +175,25 @@ impl Accelerator {
         blocks.iter().take_while(|block| state.model.contains(block)).count()
     }
 
-    /// Adds a request that fits into the memory. `blocks` are the full ones of prompt and answer. If it `loads` blocks, it
-    /// waits for [`AcceleratorPlace::loaded`]. `None` if too many requests wait.
+    /// Adds a request that fits into the memory. `blocks` are the full ones of prompt and answer. With a node, it waits until
+    /// the `missing` ones are [loaded](AcceleratorPlace::loaded). `None` if too many requests wait.
     pub(crate) fn add(
         self: &Arc<Self>,
         prompt_tokens: u32,
         output_tokens: u32,
         blocks: Arc<[BlockHash]>,
-        loads: bool,
+        missing: Option<&Range<usize>>,
     ) -> Option<AcceleratorPlace> {
         let mut state = self.state.lock();
         if state.model.waiting() >= state.settings.waiting_max {
             return None;
         }
         let (sender, got) = watch::channel(Got::default());
+        let loads = missing.is_some_and(|blocks| !blocks.is_empty());
         let number = state.add(Request { loads, ..request(0, prompt_tokens, output_tokens, blocks) });
+        if let Some(missing) = missing {
+            state.model.watch(number, missing.start);
+        }
         state.requests.insert(number, sender);
         if !loads {
             state.has_ready_request();
@@ -239,6 +245,9 @@ impl State {
 
     fn begin(&mut self) -> Option<Instant> {
         let seconds = self.model.begin(self.settings.steps_at_once);
+        for (number, first_block) in self.model.take_outdated() {
+            self.requests[&number].send_modify(|got| got.lacks_from = Some(first_block));
+        }
         self.measure();
         let seconds = seconds?;
         self.began = self.ends.max(self.ready_at);
@@ -273,8 +282,15 @@ impl AcceleratorPlace {
     pub(crate) fn loaded(&self, blocks: Range<usize>) {
         let mut state = self.accelerator.state.lock();
         state.model.loaded(self.number, blocks);
+        state.requests[&self.number].send_modify(|got| got.lacks_from = None);
         state.has_ready_request();
         self.accelerator.changed.notify_one();
+    }
+
+    /// Waits for the first token, or until the request has to be looked up again from the returned block on.
+    pub(crate) async fn lacks_from(&mut self) -> Option<usize> {
+        let got = self.got.wait_for(|got| got.tokens > 0 || got.lacks_from.is_some()).await;
+        got.expect("the sender is dropped together with the place").lacks_from
     }
 
     /// Waits until the request has so many tokens of its answer. Returns where the prompt's cached blocks were.
@@ -323,7 +339,7 @@ mod tests {
     }
 
     fn add(accelerator: &Arc<Accelerator>, prompt_tokens: u32, output_tokens: u32) -> AcceleratorPlace {
-        accelerator.add(prompt_tokens, output_tokens, Arc::default(), false).unwrap()
+        accelerator.add(prompt_tokens, output_tokens, Arc::default(), None).unwrap()
     }
 
     fn millis(since: Instant) -> u128 {
@@ -359,7 +375,7 @@ mod tests {
         let mut first = add(&accelerator, 1, 10);
         first.reach(1).await;
         let mut second = add(&accelerator, 1, 1);
-        assert!(accelerator.add(1, 1, Arc::default(), false).is_none());
+        assert!(accelerator.add(1, 1, Arc::default(), None).is_none());
         second.reach(1).await;
         assert_eq!(millis(began), 11 * 11);
         add(&accelerator, 1, 1).reach(1).await;
@@ -400,7 +416,7 @@ mod tests {
         let accelerator = start(SETTINGS);
         let blocks: Arc<[BlockHash]> = (1..4).map(|byte| BlockHash::from_bytes([byte; 32])).collect();
         let began = Instant::now();
-        let mut place = accelerator.add(3 * BLOCK, 1, blocks.clone(), true).unwrap();
+        let mut place = accelerator.add(3 * BLOCK, 1, blocks.clone(), Some(&(0..2))).unwrap();
         sleep(Duration::from_secs(1)).await;
         place.loaded(0..1);
         assert_eq!(place.reach(1).await, Sources { device: 0, loaded: 1 });

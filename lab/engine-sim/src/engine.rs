@@ -165,7 +165,7 @@ impl Engine {
         let tokens = |count| u32::try_from(count).expect("what fits into the memory has fewer than 4 billion tokens");
         let place = self
             .accelerator
-            .add(tokens(job.prompt.len()), tokens(output_tokens), blocks.clone(), !missing.is_empty())
+            .add(tokens(job.prompt.len()), tokens(output_tokens), blocks.clone(), self.node.as_ref().map(|_| &missing))
             .ok_or(EngineError::Busy { waiting_max: self.config.waiting_max })?;
         if let Some((node, tag)) = self.node.as_ref().zip(job.tag) {
             node.announce_prompt(
@@ -284,14 +284,19 @@ impl Sequence {
             return Ok(());
         }
         let mut loaded = Loaded::default();
-        let first = self.missing.start;
         let mut took = Duration::ZERO;
-        if !self.missing.is_empty() {
-            let begun = Instant::now();
-            loaded = self.engine.load(self.owner, &self.blocks[..self.missing.end], first).await?;
-            took = begun.elapsed();
-            self.place.loaded(first..first + loaded.sources.len());
+        loop {
+            let Range { start, end } = self.missing;
+            if start < end {
+                let begun = Instant::now();
+                loaded = self.engine.load(self.owner, &self.blocks[..end], start).await?;
+                took = begun.elapsed();
+                self.place.loaded(start..start + loaded.sources.len());
+            }
+            let Some(first) = self.place.lacks_from().await else { break };
+            self.missing.start = first;
         }
+        let first = self.missing.start;
         let cached = self.place.reach(1).await;
         let mut sources = vec![Source::Device; cached.device];
         // The first loaded ones may have been computed meanwhile, for another request.

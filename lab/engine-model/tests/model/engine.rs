@@ -96,6 +96,25 @@ fn loaded_blocks_are_not_computed() {
 }
 
 #[test]
+fn a_hit_that_is_evicted_while_its_request_waits_is_looked_up_again() {
+    let mut engine = Engine::new(SPEEDS, Limits { blocks: 5, ..LIMITS });
+    for (number, blocks) in [(1, [0, 1, 2, 3]), (2, [4, 5, 6, 7]), (3, [0, 1, 2, 3])] {
+        engine.add(request(number, 41, 2, &blocks));
+        while number == 1 && engine.begin(1).is_some() {
+            engine.end();
+        }
+    }
+    engine.watch(3, 4);
+    while engine.begin(1).is_some() {
+        engine.end();
+    }
+    assert_eq!(engine.take_outdated(), [(3, 0)]);
+    engine.loaded(3, 0..4);
+    engine.begin(1).unwrap();
+    assert_eq!(engine.end()[0].first, Some(Sources { device: 0, loaded: 4 }));
+}
+
+#[test]
 fn a_full_memory_sends_the_last_request_back_to_the_queue() {
     let limits = Limits { blocks: 10, ..LIMITS };
     let times = run(limits, vec![request(1, 40, 40, &[]), request(2, 40, 40, &[])], u32::MAX);
