@@ -58,14 +58,16 @@ impl Accounting {
         })
     }
 
-    /// An engine of this speed begins to compute a prompt.
+    /// An engine of this speed begins to compute a prompt, although the node has so many more of its blocks.
     pub(crate) fn add_prefill(
         &self,
         arena: &Arena,
         tokens_per_s: u32,
+        unused_blocks: usize,
         AnnouncePrefill { tag, owner, counts }: AnnouncePrefill,
     ) {
-        let prefill = Prefill { counts, tokens_per_s, gpus: arena.contract().gpus() };
+        let unused_tokens = (unused_blocks as u32).saturating_mul(arena.contract().model_key.block_tokens.get());
+        let prefill = Prefill { counts, tokens_per_s, gpus: arena.contract().gpus(), unused_tokens };
         if let Some(tag) = tag {
             let mut tagged = self.tagged.lock();
             let counts = tagged.peek(&tag).map_or(counts, |other| other.counts.and(counts));

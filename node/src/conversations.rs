@@ -21,8 +21,8 @@ use weft_conversations::{AskCues, CueList, Table};
 use weft_store::AtRestKeys;
 use weft_transport::{Publisher, Routes};
 use weft_types::{
-    AskPrompt, Conversation, EnginePrompt, FindConversation, FindRequest, FindResponse, FollowConversations,
-    FollowRequest, PromptRequest, PromptResponse, Remember, RememberPart, RememberRequest, Role, metrics,
+    AskPrompt, BlockHash, Conversation, EnginePrompt, FindConversation, FindRequest, FindResponse, FollowConversations,
+    FollowRequest, PromptRequest, PromptResponse, Remember, RememberPart, RememberRequest, RequestTag, Role, metrics,
 };
 
 use self::announced::Announced;
@@ -109,6 +109,11 @@ impl Conversations {
     pub(crate) fn add_response(&self, AnnounceResponse { tag, blocks }: AnnounceResponse) {
         let complete = self.announced.lock().add_response(Instant::now(), tag, blocks);
         self.publish(complete);
+    }
+
+    /// The blocks of an announced prompt after the first `skipped`.
+    pub(crate) fn blocks_after(&self, tag: RequestTag, skipped: usize) -> Vec<BlockHash> {
+        self.announced.lock().prompt(tag).and_then(|prompt| prompt.blocks.get(skipped..)).unwrap_or_default().to_vec()
     }
 
     /// Adds the procedures for routers and operators.
@@ -218,8 +223,6 @@ async fn send_cues(log: watch::Receiver<Log>, request: FollowRequest, mut publis
 
 #[cfg(test)]
 mod tests {
-    use weft_types::RequestTag;
-
     use super::*;
 
     #[tokio::test]

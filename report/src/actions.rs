@@ -63,8 +63,8 @@ pub(crate) fn for_reasons(all: &Tally, has_nodes: bool) -> Vec<Action> {
         ),
         of(
             Reason::Elsewhere,
-            "Requests go to engines that cannot load their prefix",
-            "attach every engine to a node; `weft doctor` names those that are off",
+            "Several engines compute the same prefix",
+            "let one request begin before others with its prefix are sent; `weft doctor` names any engine without a node",
         ),
     ]
 }

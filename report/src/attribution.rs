@@ -22,6 +22,8 @@ pub struct Prefill {
     pub tokens_per_s: u32,
     /// Number of its GPUs.
     pub gpus: u32,
+    /// Tokens after the hit whose blocks its node had at that time.
+    pub unused_tokens: u32,
 }
 
 /// What an engine has said of a prompt.
@@ -36,9 +38,9 @@ pub struct Observation {
 /// What a router knew of a prompt, each as a number of leading tokens.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Foreknowledge {
-    /// On a drive of the engine's node, or at a peer.
+    /// At the engine's node, or at a peer.
     pub loadable: u32,
-    /// In another engine's own cache.
+    /// In another engine's own cache, or about to be computed there.
     pub elsewhere: u32,
     /// The same for the engine that the router would have picked instead if there were no nodes.
     pub without_nodes: u32,
@@ -67,7 +69,7 @@ impl Tally {
     /// That of one request.
     #[must_use]
     pub fn of(Observation { prefill, device_is }: Observation, known: &Foreknowledge) -> Self {
-        let Prefill { counts, tokens_per_s, gpus } = prefill;
+        let Prefill { counts, tokens_per_s, gpus, .. } = prefill;
         let mut tally = Self { requests: 1, ..Self::default() };
         let mut hit = 0;
         for (source, tokens) in
@@ -130,8 +132,12 @@ mod tests {
     use super::*;
 
     fn tally(tokens: u32, device: u32, loaded: [u32; 4], known: &Foreknowledge) -> Tally {
-        let prefill =
-            Prefill { counts: PrefillCounts { tokens, device, loaded, load_us: 50_000 }, tokens_per_s: 1_000, gpus: 2 };
+        let prefill = Prefill {
+            counts: PrefillCounts { tokens, device, loaded, load_us: 50_000 },
+            tokens_per_s: 1_000,
+            gpus: 2,
+            unused_tokens: 0,
+        };
         Tally::of(Observation { prefill, device_is: Source::Device }, known)
     }
 

@@ -16,6 +16,12 @@ pub struct PrefillCounts {
 }
 
 impl PrefillCounts {
+    /// Those that were not computed.
+    #[must_use]
+    pub fn hit_tokens(self) -> u32 {
+        self.loaded.into_iter().fold(self.device, u32::saturating_add)
+    }
+
     /// Both together, as for a request with several prompts.
     #[must_use]
     pub fn and(self, other: Self) -> Self {

@@ -10,8 +10,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use weft_attach::{
-    Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, LoadAfter, Loading, Replace, Reserve, Reserved,
-    ReservedBlock, Revise, ToEngine, ToNode,
+    AnnouncePrefill, Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, LoadAfter, Loading, Replace,
+    Reserve, Reserved, ReservedBlock, Revise, ToEngine, ToNode,
 };
 use weft_report::Use;
 use weft_store::{Ledger, Reservation};
@@ -191,7 +191,7 @@ impl Engine {
                     None
                 }
                 ToNode::AnnouncePrefill(prefill) => {
-                    shared.accounting.add_prefill(&self.arena, self.prefill.load(Ordering::Relaxed), prefill);
+                    self.count_prefill(shared, prefill);
                     None
                 }
                 ToNode::Detach(_) => {
@@ -205,6 +205,13 @@ impl Engine {
                 send(answers, answer, frame.call).await;
             }
         }
+    }
+
+    fn count_prefill(&self, shared: &Shared, prefill: AnnouncePrefill) {
+        let hit_blocks = prefill.counts.hit_tokens() / self.arena.contract().model_key.block_tokens.get();
+        let computed = prefill.tag.map(|tag| shared.conversations.blocks_after(tag, hit_blocks as usize));
+        let unused = computed.iter().flatten().take_while(|block| shared.fetcher.has(&self.arena, block)).count();
+        shared.accounting.add_prefill(&self.arena, self.prefill.load(Ordering::Relaxed), unused, prefill);
     }
 
     fn reserve(&self, shared: &Arc<Shared>, reserve: &Reserve) -> ToEngine {

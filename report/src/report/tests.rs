@@ -12,8 +12,10 @@ fn excerpt(process: u64, loaded: u32, load_seconds: u32) -> Excerpt {
         loaded: [loaded, 0, 0, 0],
         load_us: load_seconds * 1_000_000,
     };
-    let observation =
-        Observation { prefill: Prefill { counts, tokens_per_s: 1_000, gpus: 8 }, device_is: Source::Device };
+    let observation = Observation {
+        prefill: Prefill { counts, tokens_per_s: 1_000, gpus: 8, unused_tokens: 0 },
+        device_is: Source::Device,
+    };
     let tally = Tally::of(observation, &Foreknowledge { seen: 550_000, ..Foreknowledge::default() });
     Excerpt {
         process,

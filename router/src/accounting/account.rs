@@ -26,6 +26,8 @@ pub(crate) struct Account {
     lineage: Lineage,
     /// In the router's own count of tokens.
     known: Foreknowledge,
+    /// Leading tokens that the index listed in the memory of the engine's node.
+    pub(crate) in_memory: u32,
     tokens: u32,
     found_by: FoundBy,
     scale: TokenScale,
@@ -52,6 +54,7 @@ impl Account {
             application,
             lineage,
             known: Foreknowledge { seen: seen.max(prompt.stored_tokens), ..Foreknowledge::default() },
+            in_memory: 0,
             tokens: prompt.tokens,
             found_by: prompt.found_by,
             scale: prompt.scale(),
@@ -61,27 +64,22 @@ impl Account {
         }
     }
 
-    /// The request goes to an endpoint whose node can fetch so many tokens. `others`: those on each other endpoint's device, and
-    /// whether that is a guess. `without_nodes`: see [`Foreknowledge::without_nodes`].
+    /// The request goes to an endpoint whose node can fetch so many tokens. `others`: those on each other endpoint's device.
+    /// `without_nodes`: see [`Foreknowledge::without_nodes`].
     pub(crate) fn sent_to(
         &mut self,
         served: &Served,
         prompt: &Prompt,
         loadable: u32,
         without_nodes: u32,
-        others: impl Iterator<Item = (u32, bool)>,
+        others: impl Iterator<Item = u32>,
     ) {
         self.has_node = served.node.is_some();
         let known = &mut self.known;
         known.loadable = loadable;
         known.without_nodes = without_nodes;
         known.apart = prompt.under_other_keys(served);
-        for (tokens, is_guess) in others {
-            // What an engine with a node still has is in the index.
-            if tokens > known.apart && !(is_guess && self.has_node) {
-                known.elsewhere = known.elsewhere.max(tokens);
-            }
-        }
+        known.elsewhere = others.filter(|tokens| *tokens > known.apart).fold(known.elsewhere, u32::max);
     }
 
     /// How the client has changed its prefix, in the router's count of tokens.
@@ -96,19 +94,21 @@ impl Account {
     pub(super) fn tally(&self, prefill: Option<Prefill>, usage: Option<Usage>, exactly_seen: Option<u32>) -> Tally {
         let tokens = prefill.map(|it| it.counts.tokens).or(usage.map(|it| it.prompt_tokens)).unwrap_or(self.tokens);
         let exactly_seen = exactly_seen.filter(|_| self.found_by == FoundBy::Engine);
-        let mut known = self.foreknowledge(tokens, exactly_seen);
+        // Memory may have evicted blocks since the index listed them. A node that says nothing has not served them either.
+        let kept = prefill.map_or(u32::MAX, |it| it.counts.hit_tokens().saturating_add(it.unused_tokens));
+        let mut known = self.foreknowledge(tokens, exactly_seen, self.in_memory.min(kept));
         let (device, device_is) = match usage.and_then(|usage| usage.cached_tokens) {
             Some(cached) if self.has_node && prefill.is_none() => (cached, Source::Cache),
             None if prefill.is_none() => (known.seen.max(known.loadable).max(known.elsewhere), Source::Unknown),
             cached => (cached.unwrap_or(0), Source::Device),
         };
         let counts = PrefillCounts { tokens, device, ..PrefillCounts::default() };
-        let mut prefill = prefill.unwrap_or(Prefill { counts, tokens_per_s: 0, gpus: 1 });
+        let mut prefill = prefill.unwrap_or(Prefill { counts, gpus: 1, ..Prefill::default() });
         if prefill.tokens_per_s == 0 {
             prefill.tokens_per_s = self.tokens_per_s;
         }
         // A response may come back in other tokens than it had. But it is lost if the prompt before it is.
-        let hit = prefill.counts.loaded.into_iter().fold(prefill.counts.device, u32::saturating_add);
+        let hit = prefill.counts.hit_tokens();
         if exactly_seen.is_none() && known.seen > hit.saturating_add(known.tolerance) {
             known.seen = known.seen.max(scaled(self.position(self.lineage.answered_bytes), tokens, self.tokens));
         }
@@ -116,7 +116,7 @@ impl Account {
     }
 
     /// What was known, for a prompt in which the engine has counted so many tokens.
-    fn foreknowledge(&self, tokens: u32, exactly_seen: Option<u32>) -> Foreknowledge {
+    fn foreknowledge(&self, tokens: u32, exactly_seen: Option<u32>, in_memory: u32) -> Foreknowledge {
         let block =
             self.model.keys.iter().map(|key| key.block_tokens).max().unwrap_or(PromptSummary::BLOCK_UNKNOWN).get();
         let reusable = tokens.saturating_sub(1) / block * block;
@@ -132,7 +132,7 @@ impl Account {
         let guessed =
             if is_respelt { 0 } else { estimated(self.known.seen.max(self.position(self.lineage.sent_bytes))) };
         Foreknowledge {
-            loadable: same_blocks(self.known.loadable),
+            loadable: same_blocks(self.known.loadable.max(in_memory)),
             elsewhere: if is_respelt { 0 } else { same_blocks(self.known.elsewhere) },
             without_nodes: listed(self.known.without_nodes),
             apart: listed(self.known.apart),

@@ -261,9 +261,9 @@ impl Routing {
     }
 
     fn note_attempt(&self, accounting: &Accounting, account: &mut Account, served: &Served, attempt: &Attempt) {
-        let Attempt { picked, others, caches, .. } = attempt;
-        // What is in the node's own memory comes in time, unless it is evicted first.
+        let Attempt { picked, others, caches, context, .. } = attempt;
         let on_node = caches[0].on_node;
+        account.in_memory = on_node.host_tokens;
         let loadable = Some(on_node.disk_tokens.max(picked.overlap.peer_tokens)).filter(|it| *it > on_node.host_tokens);
         let space = self.space();
         let chunks = self.content().chunks();
@@ -272,13 +272,18 @@ impl Routing {
         let on_device = |(other, caches): (&Considered, &Caches)| {
             let sent = other.overlap.device_tokens;
             let left = caches.is_guess.then(|| devices.left(&other.endpoint, space, chunks)).flatten();
-            (left.filter(|left| tokens(left.end) < sent).map_or(sent, |left| tokens(left.start)), caches.is_guess)
+            left.filter(|left| tokens(left.end) < sent).map_or(sent, |left| tokens(left.start))
+        };
+        // What engines with nodes have computed is in the index, unless its request is still in flight.
+        let only_there = |other: (&Considered, &Caches)| match other.1.is_guess && served.node.is_some() {
+            true => other.0.overlap.device_tokens.min(context.prefix_tokens),
+            false => on_device(other),
         };
         let others = others.iter().zip(&caches[1..]);
         let cost = |one: &Considered| one.terms.cost_without_nodes_seconds;
         let cheaper = others.clone().filter(|(other, _)| cost(other) < cost(picked));
-        let without_nodes = cheaper.min_by(|a, b| cost(a.0).total_cmp(&cost(b.0))).map_or(0, |it| on_device(it).0);
-        account.sent_to(served, &self.prompt, loadable.unwrap_or(0), without_nodes, others.map(on_device));
+        let without_nodes = cheaper.min_by(|a, b| cost(a.0).total_cmp(&cost(b.0))).map_or(0, on_device);
+        account.sent_to(served, &self.prompt, loadable.unwrap_or(0), without_nodes, others.map(only_there));
         match picked.estimate.kv_capacity_tokens {
             Some(_) if served.endpoint.is_reported() => devices.remove(&picked.endpoint),
             Some(capacity) => {

@@ -4,7 +4,7 @@
 use std::thread;
 
 use serde_json::{Value, json};
-use weft_cluster_tests::{Cluster, await_that, post_by};
+use weft_cluster_tests::{Cluster, await_that, get, post_by};
 
 const APPLICATIONS: [&str; 5] = ["chat", "agent", "clock", "shuffler", "editor"];
 const TURNS: usize = 6;
@@ -63,4 +63,39 @@ fn routers_and_nodes_count_the_same_and_the_clients_that_break_their_prefix_are_
     let expected =
         json!([["clock", "system_prompt", [1, 1]], ["editor", "message", [4, 4]], ["shuffler", "tool_order", [0, 0]]]);
     assert_eq!(json!(breaks), expected);
+}
+
+/// The report's total, once it has so many requests.
+fn total(cluster: &Cluster, requests: usize) -> Value {
+    let counted = || Ok(Some(cluster.operator(&["report"])?["total"].take()).filter(|it| it["requests"] == requests));
+    await_that("all are counted", counted).unwrap()
+}
+
+#[test]
+fn what_a_hanging_node_has_in_memory_is_too_slow_and_not_evicted() {
+    let cluster = Cluster::start(&["--device-tokens", "2048", "--kv-bytes", "256"]).unwrap();
+    let complete = |url: &str, token: u32| {
+        let body = json!({"model": "sim-8b", "prompt": vec![300 + token; 2_000], "max_tokens": 1});
+        assert_eq!(post_by(&format!("{url}/v1/completions"), "app", &body).unwrap().0, 200);
+    };
+    complete(&cluster.router(), 7);
+    // Both nodes get the prompt, and all devices lose it.
+    for (engine, token) in (1..=4).flat_map(|engine| [(engine, 7), (engine, 8)]) {
+        complete(&cluster.engine(engine), token);
+    }
+    await_that("the router sees both prompts at both nodes", || {
+        let state: Value = serde_json::from_str(&get(&format!("{}/console/state", cluster.router_admin()))?.1)?;
+        let blocks = [0, 1].map(|node| &state["fabric"]["nodes"][node]["tiers"][0]["blocks"]);
+        Ok((blocks == [62, 62]).then_some(()))
+    })
+    .unwrap();
+    for node in ["node-1", "node-2"] {
+        cluster.pause(node).unwrap();
+    }
+    complete(&cluster.router(), 7);
+    for node in ["node-1", "node-2"] {
+        cluster.resume(node).unwrap();
+    }
+    let reasons = &total(&cluster, 2)["reasons"];
+    assert_eq!(["too_slow", "evicted"].map(|reason| tokens(reasons, |name| name == reason)), [1_984, 0], "{reasons}");
 }
