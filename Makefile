@@ -389,7 +389,7 @@ doc: ## build the crates' documentation, and open it in a browser
 # The part of `make verify` for Python. ruff.toml names the files that are older than the linter.
 verify-python: linters
 	export PATH=$(abspath $(LINTERS))/bin:$$PATH && ruff check && ruff format --check && cd connectors && mypy && \
-		mypy --ignore-missing-imports ../lab/real ../docs/site
+		mypy --ignore-missing-imports ../lab/harness ../lab/real ../docs/site
 
 linters:
 	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)

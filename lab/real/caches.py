@@ -7,10 +7,12 @@ import time
 from pathlib import Path
 from typing import ClassVar
 
+from harness.ports import listens
+from harness.process import Process
+
 import throttle
 from cluster import Cluster
 from engine import PAGE_TOKENS
-from process import Process, listens
 from testbed import HOSTS, Testbed
 
 LMCACHE_PORT = 5555
@@ -139,7 +141,7 @@ class LMCache(OwnCaches):
             # By default, it evicts a fifth of its memory when four fifths are used.
             command += ["--eviction-trigger-watermark=0.9", "--eviction-ratio=0.1"]
             command += ["--supported-transfer-mode=auto", "--no-l1-use-lazy", f"--shm-name=rivals-{address}", "--disable-metrics"]
-            self._servers[host] = Process(f"lmcache-{host}", [*command, *options], self._logs, self.environment)
+            self._servers[host] = Process([*command, *options], self._logs / f"lmcache-{host}.log", self.environment)
             stack.callback(self._servers[host].stop)
         for host in HOSTS:
             self._wait_for(host)
@@ -177,7 +179,7 @@ class LMCacheOverValkey(LMCache):
         share = self._memory // 2
         command = ["valkey-server", "--bind", address, "--port", str(VALKEY_PORT), "--save", "", "--protected-mode", "no"]
         command += ["--maxmemory", str(share * len(HOSTS)), "--maxmemory-policy", "allkeys-lru"]
-        self._valkey = Process("valkey", command, self._logs)
+        self._valkey = Process(command, self._logs / "valkey.log")
         stack.callback(self._valkey.stop)
         self._valkey.wait_until(lambda: listens(address, VALKEY_PORT))
         adapter = {"type": "resp", "host": address, "port": VALKEY_PORT}

@@ -10,11 +10,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import psutil
+from harness.ports import listens, page
+from harness.process import Process
 from prometheus_client.parser import text_string_to_metric_families
 
-from process import Process, listens
 from testbed import HOSTS, Testbed
 
+READY_SECONDS = 1800
+"""A large model takes many minutes to load and compile."""
 PORT = 8000
 OFFLOAD_FILES = "/dev/shm/vllm_offload_"  # noqa: S108
 PAGE_TOKENS = 32
@@ -53,7 +56,7 @@ class Engine(Process):
             # Without a worker process, which would take half a minute to import vLLM once more.
             own["VLLM_ENABLE_V1_MULTIPROCESSING"] = "0"
             command.append("--enforce-eager")
-        super().__init__(name(host), [*command, *options], logs, {**own, **(environment or {})})
+        super().__init__([*command, *options], logs / f"{name(host)}.log", {**own, **(environment or {})})
         if testbed.gpus == 1:
             # While vLLM finds out how much of the device's memory it can use, no other engine may take any.
             self.wait_until_ready()
@@ -71,14 +74,7 @@ class Engine(Process):
 
     def wait_until_ready(self) -> None:
         """Wait until it serves."""
-        self.wait_until(self._is_healthy)
-
-    def _is_healthy(self) -> bool:
-        try:
-            with urllib.request.urlopen(f"{self.url}/health", timeout=5):
-                return True
-        except OSError:
-            return False
+        self.wait_until(lambda: page(f"{self.url}/health") is not None, READY_SECONDS)
 
     def prompt_tokens(self) -> Counter[str]:
         """Return its prompt tokens so far, by vLLM's names for their sources. It is empty if the engine does not answer."""

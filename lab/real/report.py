@@ -5,17 +5,19 @@ import contextlib
 import json
 import subprocess
 import sys
-import urllib.request
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from harness.ports import page
+from harness.process import Process
+
 import applications
 import testbed as testbeds
 from cluster import Cluster
 from engine import PAGE_TOKENS, Engine
-from process import Process, step
+from script import run_script, step
 from testbed import HOSTS, Testbed
 
 DEVICE_TOKENS = 8192
@@ -51,7 +53,7 @@ def start(testbed: Testbed, engines: list[Engine], times: float) -> Process:
     if times:
         return Cluster(testbed, logs, int(times * MEMORY_TOKENS) * testbed.token_bytes)
     ports = [f"--set=http={testbed.subnet}.31:8080", f"--set=admin={testbed.subnet}.31:7421"]
-    return Process("router", [str(testbed.weft), "router", *ports, *(f"--engine={one.url}" for one in engines)], logs)
+    return Process([testbed.weft, "router", *ports, *(f"--engine={one.url}" for one in engines)], logs / "router.log")
 
 
 def measure(testbed: Testbed, engines: list[Engine], times: float, turns: Iterator[applications.Turn]) -> Run:
@@ -61,9 +63,8 @@ def measure(testbed: Testbed, engines: list[Engine], times: float, turns: Iterat
         return sum((engine.prompt_tokens() for engine in engines), Counter())
 
     def has_engines() -> bool:
-        with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{router}:7421/console/state", timeout=30) as state:
-            return [one["state"] for one in json.load(state)["endpoints"]] == ["healthy"] * len(engines)
-        return False
+        endpoints = json.loads(page(f"http://{router}:7421/console/state"))["endpoints"]
+        return [one["state"] for one in endpoints] == ["healthy"] * len(engines)
 
     step(f"sending the workload with {times} times the memory" if times else "sending the workload to a router alone")
     router = f"{testbed.subnet}.31"
@@ -127,4 +128,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_script(main)

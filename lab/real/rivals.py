@@ -18,7 +18,7 @@ import traffic
 import workloads
 from caches import ARMS
 from engine import PAGE_TOKENS
-from process import step
+from script import run_script, step
 from testbed import HOSTS
 from trial import Measurement, Trial
 from workloads import SITUATIONS, Situation
@@ -90,6 +90,6 @@ def main() -> None:
 
 if __name__ == "__main__":
     try:
-        main()
+        run_script(main)
     except KeyboardInterrupt:
         sys.exit("interrupted: `make rivals ARGS='--situations … --only …'` measures what is left")

@@ -33,4 +33,4 @@ if [ "$SCRIPT" = rivals ]; then
 fi
 
 "$TESTS/engines/package.sh" "$BUILT" "$ENGINES/package-$SCRIPT"
-PYTHONPATH=$ENGINES/package-$SCRIPT exec python "$HERE/$SCRIPT.py" --weft "$BUILT/weft" "$@"
+PYTHONPATH=$ENGINES/package-$SCRIPT:$HERE/.. exec python "$HERE/$SCRIPT.py" --weft "$BUILT/weft" "$@"

@@ -13,7 +13,7 @@ import httpx
 import torch
 from huggingface_hub import snapshot_download
 
-from process import step
+from script import step
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 TINY = "tiny"

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from process import Process
+from harness.process import Process
 
 LINK_TO_PREFILL = 4
 DRIVE_TO_PREFILL = 2
@@ -45,6 +45,6 @@ def drive(node_pid: int, block_bytes: int, prefill_bytes_per_second: float, logs
     readers = [thread.name for thread in threads if re.fullmatch(r"weft-disk0-\d+\n", (thread / "comm").read_text())]
     seconds = len(readers) * block_bytes / (DRIVE_TO_PREFILL * prefill_bytes_per_second)
     command = ["strace", f"--output={os.devnull}", "--trace=preadv", f"--inject=preadv:delay_enter={1e6 * seconds:.0f}"]
-    strace = Process(f"drive-{node_pid}", [*command, f"--attach={','.join(readers)}"], logs)
-    strace.wait_until(lambda: strace.log.read_text().count("attached") == len(readers))
+    strace = Process([*command, f"--attach={','.join(readers)}"], logs / f"drive-{node_pid}.log")
+    strace.wait_until(lambda: strace.output().count("attached") == len(readers))
     return strace

@@ -2,15 +2,16 @@
 
 import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+
+import psutil
 
 import load
 import traffic
 from caches import OwnCaches
 from engine import PAGE_TOKENS, Engine
-from process import cpu_seconds
 from testbed import HOSTS, Testbed
 from traffic import Request, Turn
 from workloads import MOVES, Situation, Workload
@@ -94,3 +95,15 @@ class Trial:
         into.computed_tokens += computed_tokens() - tokens_before
         into.ttfts += [response.ttft_seconds for response in responses]
         into.responses += [response.tokens for response in responses]
+
+
+def cpu_seconds(pids: Iterable[int]) -> float:
+    """Return the processor time that these processes and their children have had."""
+    total = 0.0
+    for pid in pids:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            first = psutil.Process(pid)
+            for process in [first, *first.children(recursive=True)]:
+                times = process.cpu_times()
+                total += times.user + times.system
+    return total

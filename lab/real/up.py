@@ -12,7 +12,7 @@ import openai
 import testbed as testbeds
 from cluster import Cluster
 from engine import Engine
-from process import step
+from script import run_script, step
 from testbed import HOSTS, Testbed
 
 CONTEXT_TOKENS = 2048
@@ -119,7 +119,7 @@ def run(testbed: Testbed, *, once: bool) -> None:
         stack.callback(step, "stopping")
         for engine in engines.values():
             engine.wait_until_ready()
-        cluster.wait_until(lambda: cluster.healthy_engines() == len(HOSTS))
+        cluster.wait_until(lambda: len(cluster.healthy_engines()) == len(HOSTS))
         step(f"chatting about the beginning of {DOCUMENT.name}\n")
         chat = Chat(cluster, testbed.model)
         demonstrate(chat, engines)
@@ -145,4 +145,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_script(main)

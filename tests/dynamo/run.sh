@@ -8,5 +8,5 @@ shift 2
 cd "$(dirname "$(readlink -f "$0")")"
 ../engines/package.sh "$BUILT" "$FOLDER/package"
 rm -rf "$FOLDER/logs"
-export WEFT="$BUILT/weft" LOGS="$FOLDER/logs" PYTHONPATH="$FOLDER/package:$PWD/../engines" PATH="$PATH:/sbin"
+export WEFT="$BUILT/weft" LOGS="$FOLDER/logs" PYTHONPATH="$FOLDER/package:$PWD/../engines:$PWD/../../lab" PATH="$PATH:/sbin"
 exec unshare --map-root-user --net sh -c 'ip link set lo up && exec "$@"' - "$FOLDER/venv/bin/python" -m unittest -v "$@"

@@ -1,16 +1,16 @@
 """The processes of a test: Dynamo's frontend, its vLLM workers, and a node daemon for each of them."""
 
-import contextlib
 import json
 import os
-import signal
 import socket
-import subprocess
 import sys
 import urllib.request
 from pathlib import Path
 
-from processes import PATIENCE, await_that, metric
+from harness.lone_node import LoneNode
+from harness.process import Process
+from harness.settings import connector_config
+from harness.waiting import PATIENCE, await_that
 from server import options
 
 HOST = "127.0.0.1"
@@ -48,29 +48,14 @@ class Stack:
         assert [name for _, name in socket.if_nameindex() if name.startswith(("eth", "en", "wl"))] == [], "use run.sh"
         self._folder, self._model, self._logs = folder / name, model, Path(os.environ["LOGS"]) / name
         self._logs.mkdir(parents=True)
-        self._processes: dict[str, subprocess.Popen] = {}
+        self._processes: dict[str, Process] = {}
         self._start("frontend", [sys.executable, "-m", "dynamo.frontend", "--router-mode=kv", "--http-port=8000"])
 
     def start_node(self, number: int) -> dict:
         """Start a node with room for six prompts. Returns the configuration of weft's connector for it."""
-        folder = self._folder / f"node-{number}"
-        settings = {
-            "name": f"node-{number}",
-            "host_memory": "2MiB",
-            "admin": f"{HOST}:{7410 + number}",
-            "socket": folder / "engine.sock",
-            "state_dir": folder / "state",
-        }
-        self._start(
-            f"node-{number}", [os.environ["WEFT"], "node", *(f'--set={key}="{value}"' for key, value in settings.items())]
-        )
-        patient = {"deadline": 10, "load_deadline": 10, "verify_share": 0}
-        return {
-            "kv_connector": "WeftConnector",
-            "kv_connector_module_path": "weft_kv.vllm",
-            "kv_role": "kv_both",
-            "kv_connector_extra_config": {"socket": str(settings["socket"])} | patient,
-        }
+        name = f"node-{number}"
+        node = self._processes[name] = LoneNode(os.environ["WEFT"], self._folder / name, "2MiB", self._logs / f"{name}.log")
+        return connector_config({"socket": str(node.socket), "deadline": 10, "load_deadline": 10, "verify_share": 0})
 
     def start_worker(self, number: int, transfer: dict, **more) -> None:
         settings = ENGINE | {
@@ -100,27 +85,19 @@ class Stack:
         """Wait for something that may be refused until then, while all processes run."""
 
         def attempt():
-            ended = [name for name, process in self._processes.items() if process.poll() is not None]
-            assert not ended, f"{ended} ended: see {self._logs}"
-            with contextlib.suppress(OSError):
-                return probe()
+            for process in self._processes.values():
+                process.check()
+            return probe()
 
         return await_that(what, attempt)
 
     def metric(self, node: int, start: str) -> float:
-        return metric(f"http://{HOST}:{7410 + node}", start)
+        return self._processes[f"node-{node}"].metric(start)
 
     def stop(self) -> None:
         for process in self._processes.values():
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            process.wait()
+            process.kill()
 
     def _start(self, name: str, command: list[str], **more: str) -> None:
-        environment = (
-            os.environ | ENVIRONMENT | {"DYN_FILE_KV": str(self._folder / "discovery"), "HOME": str(self._folder)} | more
-        )
-        with (self._logs / f"{name}.log").open("w") as log:
-            self._processes[name] = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, start_new_session=True
-            )
+        environment = ENVIRONMENT | {"DYN_FILE_KV": str(self._folder / "discovery"), "HOME": str(self._folder)} | more
+        self._processes[name] = Process(command, self._logs / f"{name}.log", environment)

@@ -4,15 +4,13 @@ import contextlib
 import json
 import os
 import signal
-import subprocess
 import sys
-import time
 import urllib.request
 from pathlib import Path
 
 import psutil
 
-from processes import HERE, PATIENCE
+from processes import HERE, PATIENCE, Process, page
 
 
 def options(settings: dict) -> list[str]:
@@ -25,7 +23,7 @@ def options(settings: dict) -> list[str]:
     return [option(*setting) for setting in settings.items()]
 
 
-class Server:
+class Server(Process):
     """A `vllm serve`."""
 
     def __init__(self, model: Path, log: Path, address: str, settings: dict) -> None:
@@ -50,41 +48,25 @@ class Server:
         self._start(command, environment, address, log, settings.get("port", 8000))
 
     def _start(self, command: list[str], environment: dict[str, str], address: str, log: Path, port: int = 8000) -> None:
-        self.url, self._log = f"http://{address}:{port}", log
-        with log.open("w") as out:
-            self._process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=os.environ | environment
-            )
+        self.url = f"http://{address}:{port}"
+        super().__init__(command, log, environment)
 
     def ready(self) -> None:
-        while not self._healthy():
-            assert self._process.poll() is None, self._log.read_text()[-4000:]
-            time.sleep(0.2)
-
-    def _healthy(self) -> bool:
-        try:
-            with urllib.request.urlopen(f"{self.url}/health", timeout=5):
-                return True
-        except OSError:
-            return False
-
-    def signal(self, what: signal.Signals) -> None:
-        """Sends a signal to the API process."""
-        self._process.send_signal(what)
+        self.wait_until(lambda: page(f"{self.url}/health") is not None)
 
     def kill(self) -> None:
         """Kills the API process and its children, one of which has the cache. Spares the one that frees their shared memory."""
-        api = psutil.Process(self._process.pid)
+        api = psutil.Process(self.pid)
         for process in [api, *api.children(recursive=True)]:
             # Some processes end by themselves once others are gone.
             with contextlib.suppress(psutil.NoSuchProcess):
                 if "resource_tracker" not in " ".join(process.cmdline()):
                     process.kill()
-        self._process.wait()
+        self.wait()
 
     def stop(self) -> None:
-        self._process.terminate()
-        self._process.wait(PATIENCE)
+        self.send_signal(signal.SIGTERM)
+        self.wait()
 
 
 class SglangServer(Server):

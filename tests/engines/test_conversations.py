@@ -8,7 +8,6 @@ import io
 import json
 import os
 import random
-import signal
 import string
 import subprocess
 import sys
@@ -23,7 +22,7 @@ from unittest import mock
 from PIL import Image
 from safetensors.torch import load_file, save_file
 
-from processes import HERE, PATIENCE, SUBNET, Cluster, Router, await_that, connector, metric, status
+from processes import HERE, PATIENCE, SUBNET, Cluster, Router, await_that, connector, metric, page
 from server import Server, SglangServer
 
 sys.path.append(str(HERE.parent / "models"))
@@ -71,12 +70,14 @@ class Turn(NamedTuple):
     cached: int
     prompt_tokens: int
     kept: str | None
+    routed_tokens: int
 
 
 class Chat:
     """An agent that has a tool called after each response."""
 
     path = "/v1/chat/completions"
+    application = "agent"
 
     def __init__(self, *parts: dict, **more) -> None:
         tool = {"type": "function", "function": {"name": "read", "description": text(60), "parameters": SCHEMA}}
@@ -85,7 +86,8 @@ class Chat:
 
     def ask(self) -> Turn:
         body = json.dumps({"model": "tiny", "temperature": 0} | self.body).encode()
-        request = urllib.request.Request(Router.url + self.path, body, {"Content-Type": "application/json"})
+        headers = {"Content-Type": "application/json", "x-application": self.application}
+        request = urllib.request.Request(Router.url + self.path, body, headers)
         received = metric(Router.admin, RECEIVED)
         try:
             with urllib.request.urlopen(request, timeout=PATIENCE) as response:
@@ -94,8 +96,8 @@ class Chat:
             raise AssertionError(error.read().decode()) from error
         # A turn that comes within milliseconds is predicted without the blocks of the response.
         await_that("the node has passed the conversation on", lambda: metric(Router.admin, RECEIVED) > received)
-        with urllib.request.urlopen(f"{Router.admin}/explain/{response.headers['x-weft-request-id']}") as page:
-            explained = json.load(page)
+        with urllib.request.urlopen(f"{Router.admin}/explain/{response.headers['x-weft-request-id']}") as record:
+            explained = json.load(record)
         return Turn(
             response.headers["x-weft-endpoint"],
             explained["prompt"]["found_by"],
@@ -103,6 +105,7 @@ class Chat:
             explained["happened"]["hit_tokens"] or 0,
             explained["happened"]["prompt_tokens"],
             response.headers["x-weft-kept"],
+            explained["prompt"]["tokens"],
         )
 
     def go_on(self) -> Turn:
@@ -169,29 +172,13 @@ class Conversations:
             cls.addClassCleanup(cls.servers[name].stop)
         for server in cls.servers.values():
             server.ready()
-        cls.router = json.loads((cls.cluster.state / "up.json").read_text())["router-1"]["pid"]
         cls.restart_router()
 
     @classmethod
     def restart_router(cls) -> None:
-        os.kill(cls.router, signal.SIGKILL)
-        await_that("the router is gone", lambda: "\nState:\tZ" in (status(cls.router) or "\nState:\tZ"))
-        command = [cls.cluster.weft, "router", "--config", str(cls.cluster.state / "config/router-1.toml"), "--set", "models=[]"]
         # Without streams, it would expect the speed of a GPU, and rather have such short prompts computed than fetched.
-        command += ["--set", "priors.prefill_tokens_per_second=500"]
-        with (cls.cluster.state / "logs/router-1.log").open("a") as log:
-            router = cls.enterClassContext(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log))
-        cls.addClassCleanup(router.kill)
-        cls.router = router.pid
-        await_that("the router serves", lambda: cls.healthy() == {*cls.servers})
-
-    @classmethod
-    def healthy(cls) -> set[str]:
-        try:
-            with urllib.request.urlopen(f"{Router.admin}/console/state", timeout=5) as page:
-                return {one["name"] for one in json.load(page)["endpoints"] if one["state"] == "healthy"} & {*cls.servers}
-        except OSError:
-            return set()
+        cls.cluster.restart_router("models=[]", "priors.prefill_tokens_per_second=500")
+        await_that("the router serves", lambda: cls.cluster.healthy_engines() >= {*cls.servers})
 
     def weft(self, *args: str, chat: Chat) -> dict:
         command = [self.cluster.weft, *args, "--model", "tiny", "--chat", "-", "--state", str(self.cluster.state), "--json"]
@@ -215,6 +202,18 @@ class Conversations:
             self.assertGreaterEqual(turn.cached, before.prompt_tokens - BLOCK)
             self.assertLessEqual(abs(turn.predicted - turn.cached), BLOCK)
             before = turn
+
+    def is_reported(self, application: str, turns: list[Turn], source: str) -> None:
+        """The report has the engines' own counts of an application's turns, and some tokens from this source."""
+
+        def total() -> dict:
+            return json.loads(page(f"{Router.admin}/report?application={application}"))["total"]
+
+        await_that("all are counted", lambda: total()["requests"] == len(turns))
+        tokens = {part["name"]: part["tokens"] for part in total()["sources"]}
+        self.assertEqual(tokens["computed"], sum(turn.prompt_tokens - turn.cached for turn in turns), tokens)
+        self.assertEqual(tokens["device"] + tokens["memory"] + tokens["peer"], sum(turn.cached for turn in turns), tokens)
+        self.assertGreater(tokens[source], 0, tokens)
 
     def test_1_chats_with_tools(self):
         self.is_predicted(Chat())
@@ -252,6 +251,7 @@ class Everything(Conversations):
 
     def test_7_the_next_turn_is_prefetched_when_its_engine_is_gone(self):
         chat = Messages()
+        chat.application = "moved"
         first = chat.ask()
         self.await_stored(chat, first)
         self.servers.pop(first.endpoint).kill()
@@ -261,6 +261,7 @@ class Everything(Conversations):
         self.assertGreaterEqual(turn.cached, first.prompt_tokens - BLOCK)
         self.assertLessEqual(abs(turn.predicted - turn.cached), 3 * BLOCK, "the response's blocks may not be listed yet")
         self.assertGreater(self.cluster.metric(node, "weft_node_prefetched_blocks_total"), prefetched)
+        self.is_reported("moved", [first, turn, chat.go_on()], "peer")
 
     def test_8_a_kept_prompt_survives_a_flood(self):
         kept, other = Messages(cache_control={"type": "ephemeral", "ttl": "1h"}, max_tokens=1), Messages(max_tokens=1)
@@ -291,6 +292,40 @@ class VllmWithItsOwnRenderer(Conversations, unittest.TestCase):
     model = "llama"
     settings: ClassVar[dict] = {"tokenizer_mode": "deepseek_v32"}
     start_server = classmethod(Vllm.start_server.__func__)
+
+
+class VllmWithAdaptersAndStoredResponses(Conversations, unittest.TestCase):
+    model = "llama"
+
+    @classmethod
+    def start_server(cls, log: Path, address: str, weft: dict) -> Server:
+        adapter = log.with_suffix(".adapter")
+        tiny_models.make("lora_a", adapter)
+        cls.settings = {"enable_lora": True, "lora_modules": f"tuned={adapter}"}
+        with mock.patch.dict(os.environ, VLLM_ENABLE_RESPONSES_API_STORE="1"):
+            return Vllm.start_server.__func__(cls, log, address, weft)
+
+    def test_4_an_adapters_chat_is_found_and_kept(self):
+        await_that("the adapter is listed", lambda: "tuned" in page(f"{Router.url}/v1/models"))
+        self.is_predicted(Chat(model="tuned"))
+        turn = Chat(model="tuned", prompt_cache_options={"ttl": "30m"}).ask()
+        whole = turn.prompt_tokens // BLOCK * BLOCK
+        self.assertEqual(turn.kept, f"{whole} of {whole} tokens for 1800 s")
+
+    def test_5_a_marked_part_is_covered_although_it_has_more_tokens_than_its_bytes_suggest(self):
+        marked = {"type": "text", "text": text(100), "prompt_cache_breakpoint": {"mode": "explicit"}}
+        turn = Chat(marked, {"type": "text", "text": text(1500)}, chat_template_kwargs={"preamble": text(300)}).ask()
+        marked_tokens = turn.prompt_tokens - 1800 - len("<assistant>")
+        self.assertIn(int(turn.kept.split()[0]), range(marked_tokens - BLOCK, turn.prompt_tokens // 2))
+
+    def test_6_a_stored_response_counts_for_its_own_conversation_only(self):
+        chat, other = Responses(), Responses()
+        chat.body |= {"store": True, "input": text(3000)}
+        chat.ask()
+        chat.body |= {"input": text(20), "previous_response_id": chat.response["id"]}
+        other.body |= {name: chat.body[name] for name in ("tools", "instructions")}
+        for turn in (chat.ask(), other.ask()):
+            self.assertTrue(0.5 < turn.routed_tokens / turn.prompt_tokens < 2, turn)
 
 
 class Sglang(Everything, unittest.TestCase):

@@ -9,7 +9,6 @@ import json
 import os
 import re
 import select
-import socket
 import subprocess
 import sys
 import unittest
@@ -18,7 +17,7 @@ from pathlib import Path
 from weft_kv import ValueClient
 
 from fixture import ClusterFixture
-from processes import PATIENCE, Engine, await_that
+from processes import PATIENCE, Engine, Process, await_that, free_port, listens
 from test_vllm import BLOCK, PROMPTS, loadable, tokens
 
 LMCACHE = {"LMCACHE_DISABLE_BANNER": "1", "LMCACHE_TRACK_USAGE": "false", "PYTHONHASHSEED": "0"}
@@ -27,13 +26,7 @@ LMCACHE = {"LMCACHE_DISABLE_BANNER": "1", "LMCACHE_TRACK_USAGE": "false", "PYTHO
 PART = "64KiB"
 
 
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
-class Server:
+class Server(Process):
     """LMCache's server, with weft below it."""
 
     def __init__(self, adapter: str, log: Path) -> None:
@@ -44,25 +37,8 @@ class Server:
             --supported-transfer-mode auto --no-l1-use-lazy --shm-name weft-lmcache-{self.port} --eviction-policy LRU
             --disable-metrics"""
         lmcache = str(Path(sys.executable).parent / "lmcache")
-        with log.open("w") as out:
-            self._process = subprocess.Popen(
-                [lmcache, *args.split(), "--l2-adapter", adapter], stdout=out, stderr=out, env=os.environ | LMCACHE
-            )
-        await_that("LMCache serves", self._serves)
-
-    def _serves(self) -> bool:
-        assert self._process.poll() is None, "LMCache's server ended"
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", self.port)) == 0
-
-    def stop(self) -> None:
-        if self._process.poll() is None:
-            self._process.terminate()
-            try:
-                self._process.wait(PATIENCE)
-            except subprocess.TimeoutExpired:
-                self._process.kill()
-                self._process.wait()
+        super().__init__([lmcache, *args.split(), "--l2-adapter", adapter], log, LMCACHE)
+        self.wait_until(lambda: listens("127.0.0.1", self.port))
 
 
 class LMCache(ClusterFixture, unittest.TestCase):

@@ -14,7 +14,7 @@ from pathlib import Path
 from huggingface_hub import snapshot_download
 from huggingface_hub.errors import HfHubHTTPError, LocalEntryNotFoundError
 
-from processes import PATIENCE, SUBNET, Cluster, await_that, connector, metric
+from processes import PATIENCE, SUBNET, Cluster, Process, await_that, connector, metric
 from server import Server, complete
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -100,10 +100,7 @@ class RealModel(unittest.TestCase):
         own.append(f'models=[{{name="{MODEL}",repository="{MODEL}@{COMMIT}"}}]')
         config = ["--config", str(cluster.state / "config/router-1.toml")]
         command = [cluster.weft, "router", *config, *(arg for setting in own for arg in ("--set", setting))]
-        with (root / "router.log").open("w") as log:
-            router = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        cls.addClassCleanup(router.wait)
-        cls.addClassCleanup(router.terminate)
+        cls.addClassCleanup(Process(command, root / "router.log").stop)
         for engine in cls.engines.values():
             engine.ready()
         healthy = 'weft_router_endpoints{state="healthy"}'

@@ -83,7 +83,7 @@ class SameAnswers(unittest.TestCase):
 
         one.tell({"generate": PROMPTS, "tokens": TOKENS, "forget": True, "pause": 20})
         self.assertEqual(one.hear(), {"paused": 20})
-        self.cluster.kill(1)
+        self.cluster.kill_node(1)
         one.tell({})
         self.assertEqual(self.tokens(one.hear()["results"]), self.expected, "killed in between")
         self.cluster.start_again(1)

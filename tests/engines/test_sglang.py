@@ -4,13 +4,12 @@ with several pools, and with several ranks.
 Run by `make engines`, like test_vllm.py. cpu_hicache.py lets SGLang's cache run without a GPU.
 """
 
-import socket
 import unittest
 from functools import partial
 from typing import ClassVar
 
 import sglang_changes
-from processes import await_that
+from processes import await_that, free_port
 from sglang_fixture import HIT, SglangFixture, prompt
 from sglang_process import PAGE
 
@@ -58,7 +57,7 @@ class Sglang(SglangFixture):
             self.assertNotEqual(tokens, expected)
         spoilt.write_text("")
 
-        self.cluster.kill(2)
+        self.cluster.kill_node(2)
         self.assertEqual(self.ask(two, other), (0, others))
         self.assertEqual(self.ask(two, TEXT), (0, expected))
 
@@ -141,7 +140,7 @@ class Hosts(SglangFixture, unittest.TestCase):
                 first, second = self.spread((2, 1), **{split: 2})
                 self.assertEqual(self.ask(first, text), (HIT, expected))
                 if split == "pp_size":
-                    self.cluster.kill(1)
+                    self.cluster.kill_node(1)
                     self.assertEqual(self.ask(first, text), (0, expected))
                 first.stop()
                 second.stop()
@@ -163,11 +162,6 @@ class Data(SglangFixture, unittest.TestCase):
             await_that("it is stored", lambda stored=stored: self.cluster.metric(1, "weft_node_stored_blocks_total") >= stored)
             self.assertEqual((computed["rank"], computed["cached"]), (rank, 0))
             self.assertEqual(engine.complete(text, routed_dp_rank=1 - rank), computed | {"rank": 1 - rank, "cached": HIT})
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
 
 
 if __name__ == "__main__":

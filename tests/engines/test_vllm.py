@@ -83,7 +83,7 @@ class Vllm(ClusterFixture, unittest.TestCase):
         expected = self.plain.generate(prompts, tokens=120)
         self.one.tell({"generate": prompts, "tokens": 120, "pause": 30})
         self.assertEqual(self.one.hear(), {"paused": 30})
-        self.cluster.kill(1)
+        self.cluster.kill_node(1)
         self.one.tell({})
         self.assertEqual(tokens(self.one.hear()["results"]), tokens(expected))
 

@@ -6,7 +6,6 @@ Run by `make engines`, like test_vllm.py. The tests of a model share its servers
 import json
 import os
 import random
-import signal
 import string
 import subprocess
 import sys
@@ -17,7 +16,7 @@ from pathlib import Path
 from typing import ClassVar, NamedTuple
 from unittest import mock
 
-from processes import HERE, PATIENCE, SUBNET, Cluster, Router, await_that, connector, status
+from processes import HERE, PATIENCE, SUBNET, Cluster, Router, await_that, connector
 from server import Server
 
 sys.path.append(str(HERE.parent / "models"))
@@ -91,15 +90,7 @@ class RoutedEngines:
 
     @classmethod
     def restart_router_with_tokenizer(cls) -> None:
-        state = cls.cluster.state
-        pid = json.loads((state / "up.json").read_text())["router-1"]["pid"]
-        os.kill(pid, signal.SIGKILL)
-        await_that("the router is gone", lambda: not status(pid))
-        models = f'models=[{{name="tiny",folder="{cls.root}/model"}}]'
-        command = [cls.cluster.weft, "router", "--config", str(state / "config/router-1.toml"), "--set", models]
-        with (state / "logs/router-1.log").open("a") as log:
-            router = cls.enterClassContext(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log))
-        cls.addClassCleanup(router.kill)
+        cls.cluster.restart_router(f'models=[{{name="tiny",folder="{cls.root}/model"}}]')
 
     @classmethod
     def await_engine(cls, node: int) -> None:
@@ -251,7 +242,7 @@ class RoutedEngines:
         prompt = text()
         first = self.store(1, prompt)
         self.forget(1)
-        self.cluster.kill(1)
+        self.cluster.kill_node(1)
         for node in (2, 1):
             answer = self.ask(node, prompt)
             self.assertEqual((answer.cached, answer.tokens), (0, first.tokens))

@@ -56,7 +56,7 @@ class Tier(ClusterFixture, unittest.TestCase):
             self.assertNotEqual(tokens(blank), tokens(expected), f"table {table}")
 
         # The engine's own tier is empty again, and its daemon is gone, so it computes the prompts.
-        self.cluster.kill(2)
+        self.cluster.kill_node(2)
         salted = two.ask({"generate": PROMPTS, "tokens": 40, "salt": "s", "forget": True})["results"]
         self.assertEqual(tokens(salted), tokens(expected))
         self.assertEqual([result["cached"] for result in salted], [0, 0])

@@ -84,14 +84,14 @@ class Transfer(unittest.TestCase):
     def test_3_answers_are_right_after_the_prefill_engine_was_killed(self):
         stored = handed_over("stored")
         # Freeze the decoding engine, so that it does not fetch the blocks before the other engine is gone.
-        self.decodes.signal(signal.SIGSTOP)
+        self.decodes.send_signal(signal.SIGSTOP)
         with ThreadPoolExecutor() as pool:
             answering = pool.submit(complete, Router.url, PROMPTS[2])
             try:
                 await_that("the prompt is computed", lambda: handed_over("stored") > stored)
                 self.prefills.kill()
             finally:
-                self.decodes.signal(signal.SIGCONT)
+                self.decodes.send_signal(signal.SIGCONT)
         self.assertEqual(answering.result()["tokens"], self.plain(PROMPTS[2]))
         self.assertGreater(metric(self.decodes.url, "vllm:nixl_num_failed_transfers_total"), 0)
 

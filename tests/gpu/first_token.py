@@ -55,7 +55,7 @@ def shown(seconds: list[float]) -> dict:
 
 def after_restart(engine: Engine, cluster: Cluster, client: Client, prompt: list[int]) -> float:
     """Time the first load after the node was replaced: nothing of its memory is pinned then."""
-    cluster.kill(1)
+    cluster.kill_node(1)
     await_that("the engine notices", lambda: not client.attached)
     cluster.start_again(1)
     await_that("the engine is attached again", lambda: client.attached)

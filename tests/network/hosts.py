@@ -1,30 +1,26 @@
 """A member and two nodes as real processes. Values of the Redis port are the blocks: one node stores them, the other fetches."""
 
 import ctypes
+import functools
 import json
 import os
 import pathlib
 import socket
 import subprocess
+import sys
 import time
-from collections.abc import Callable
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "lab"))
+from harness import waiting
+from harness.ports import samples
+from harness.process import Process
+from harness.settings import as_options
 
 # Longest wait for anything, also under emulation.
 PATIENCE = 120
 CLONE_NEWNET = 0x40000000
 
-
-def await_that(what: str, probe: Callable[[], object]) -> None:
-    until = time.monotonic() + PATIENCE
-    while time.monotonic() < until:
-        try:
-            if probe():
-                return
-        except OSError:
-            pass
-        time.sleep(0.2)
-    message = f"{what}: not within {PATIENCE} s"
-    raise AssertionError(message)
+await_that = functools.partial(waiting.await_that, patience=PATIENCE)
 
 
 class Host:
@@ -87,9 +83,8 @@ class Node:
         return self._ask(b"GET", key.encode())
 
     def metric(self, series: str) -> float:
-        lines = self.host.admin(7411, "/metrics").splitlines()
-        (value,) = (line.rpartition(" ")[2] for line in lines if line.startswith(f"{series} "))
-        return float(value)
+        (value,) = samples(self.host.admin(7411, "/metrics"), series)
+        return value
 
     def carried(self, rail: str) -> float:
         return self.metric(f'weft_transport_rail_bytes_total{{rail="{rail}"}}')
@@ -117,7 +112,7 @@ class Cluster:
 
     def __init__(self, weft: str, folder: pathlib.Path, reader: Host, holder: Host) -> None:
         self.weft, self.folder, self.member = weft, folder, f"{reader.ip}:7400"
-        self.running: dict[str, subprocess.Popen[bytes]] = {}
+        self.running: dict[str, Process] = {}
         self.reader, self.holder = Node(self, "reader", reader, 6379), Node(self, "holder", holder, 6380)
         self._certs("init")
         for role, name in (("metadata", "1"), ("node", "reader"), ("node", "holder"), ("admin", "ann")):
@@ -128,19 +123,14 @@ class Cluster:
     def start(self, host: Host, role: str, name: str, settings: dict[str, object], admin_port: int) -> None:
         stem = f"{self.folder}/certs/{role}-{name}"
         identity = {"identity.cert": f"{stem}.pem", "identity.key": f"{stem}.key", "identity.ca": f"{self.folder}/certs/ca.pem"}
-        sets = [f"--set={key}={json.dumps(value)}" for key, value in (settings | identity).items()]
-        log = self.folder / f"{name}.log"
-        with log.open("ab") as out:
-            process = subprocess.Popen([*host.enter, self.weft, role, *sets], stdin=subprocess.DEVNULL, stdout=out, stderr=out)
-        self.running[name] = process
-        await_that(f"{name} is ready", lambda: process.poll() is not None or " 200 " in host.admin(admin_port, "/ready"))
-        assert process.poll() is None, log.read_text()
+        self.running[name] = Process(
+            [*host.enter, self.weft, role, *as_options(settings | identity)], self.folder / f"{name}.log"
+        )
+        self.running[name].wait_until(lambda: " 200 " in host.admin(admin_port, "/ready"), PATIENCE)
 
     def kill(self, *names: str) -> None:
         for name in names or list(self.running):
-            process = self.running.pop(name)
-            process.kill()
-            process.wait()
+            self.running.pop(name).kill()
 
     def doctor(self) -> dict[str, str]:
         """The lines of `weft doctor` about rails, by their names."""

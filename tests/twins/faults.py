@@ -32,8 +32,8 @@ class Faults(contextlib.ExitStack):
         self._present.close()
 
     def hang(self) -> None:
-        self._begin(lambda: self._node.process.send_signal(signal.SIGCONT))
-        self._node.process.send_signal(signal.SIGSTOP)
+        self._begin(lambda: self._node.send_signal(signal.SIGCONT))
+        self._node.send_signal(signal.SIGSTOP)
 
     def stutter(self) -> None:
         """The node answers late, but within all deadlines."""
@@ -41,9 +41,9 @@ class Faults(contextlib.ExitStack):
 
         def stop_and_go() -> None:
             while not is_over.wait(0.002):
-                self._node.process.send_signal(signal.SIGSTOP)
+                self._node.send_signal(signal.SIGSTOP)
                 is_over.wait(0.04)
-                self._node.process.send_signal(signal.SIGCONT)
+                self._node.send_signal(signal.SIGCONT)
 
         thread = threading.Thread(target=stop_and_go)
         self._begin(lambda: (is_over.set(), thread.join()))

@@ -8,8 +8,14 @@ import pathlib
 import signal
 import socket
 import subprocess
-import time
+import sys
 import typing
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "lab"))
+from harness import waiting
+from harness.ports import samples
+from harness.process import Ended, Process
+from harness.waiting import Failed
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 MODEL = ROOT / "weft/assets/sim-8b"
@@ -20,25 +26,8 @@ PATIENCE = 90
 PLACES = {"metadata": (10, 7401), "node": (20, 7411), "router": (30, 7421), "engine": (40, 8000)}
 
 
-class Failed(Exception):
-    """What was expected, and what was found. It may come true later."""
-
-
-class Ended(Exception):
-    """A process that ended by itself."""
-
-
 def await_that(what: str, probe, patience: float = PATIENCE):
-    """Polls `probe` until it returns something that is true. A probe may raise `Failed` or `OSError`: the last one is reported."""
-    until, last = time.monotonic() + patience, "nothing"
-    while time.monotonic() < until:
-        try:
-            if found := probe():
-                return found
-        except (Failed, OSError, http.client.HTTPException) as error:
-            last = error
-        time.sleep(0.05)
-    raise Failed(f"{what}: not within {patience} s; last answer: {last}")
+    return waiting.await_that(what, probe, patience)
 
 
 class Answer(typing.NamedTuple):
@@ -72,7 +61,7 @@ class Cluster:
             [f"{role}-{number}" for number in range(1, count + 1)]
             for role, count in {"metadata": members, "node": nodes, "router": routers}.items()
         )
-        self.running: dict[str, subprocess.Popen] = {}
+        self.running: dict[str, Process] = {}
         self.ports: dict[str, socket.socket] = {}
         # The node beside each engine.
         self.beside: dict[str, str] = {}
@@ -185,13 +174,10 @@ class Cluster:
             if role == "router" and name not in self.ports:
                 self.ports[name] = socket.create_server((self.ip(name), 8080), backlog=1024)
             command = [weft, role, "--config", self.folder / f"config/{name}.toml", *(f"--set={one}" for one in sets)]
-            with self.log(name).open("ab") as log:
-                given = self.ports.get(name, subprocess.DEVNULL)
-                self.running[name] = subprocess.Popen(command, stdin=given, stdout=log, stderr=log, env=self.operator)
+            self.running[name] = Process(command, self.log(name), self.operator, self.ports.get(name))
 
     def _ready(self, name: str) -> bool:
-        if (code := self.running[name].poll()) is not None:
-            raise Ended(f"{name} ended by itself, with exit code {code}: see {self.log(name)}")
+        self.running[name].check()
         answer = self.get(name, "/health" if name.startswith("engine") else "/ready")
         if answer.status != 200:
             raise Failed(f"{answer.status} {answer.text.strip()}")
@@ -202,17 +188,13 @@ class Cluster:
         for name in names:
             self.running[name].send_signal(signal.SIGTERM)
         for name in names:
-            try:
-                code = self.running.pop(name).wait(PATIENCE)
-            except subprocess.TimeoutExpired:
-                raise Failed(f"{name} does not end within {PATIENCE} s of SIGTERM") from None
-            if code:
+            if code := self.running.pop(name).wait(PATIENCE):
                 raise Failed(f"{name} ends with exit code {code} after SIGTERM")
 
     def kill(self) -> None:
         """Kills whatever runs."""
         for process in self.running.values():
-            process.kill()
+            process.send_signal(signal.SIGKILL)
         for process in self.running.values():
             process.wait()
         for port in self.ports.values():
@@ -228,10 +210,10 @@ class Cluster:
 
     def metric(self, name: str, series: str) -> float:
         """Value of a series, by its name and labels as printed."""
-        values = [line.rpartition(" ")[2] for line in self.get(name, "/metrics").text.splitlines() if line.startswith(f"{series} ")]
+        values = samples(self.get(name, "/metrics").text, series)
         if not values:
             raise Failed(f"{name} has no metric {series}")
-        return float(values[0])
+        return values[0]
 
     def call(self, weft: str, *args: str) -> subprocess.CompletedProcess:
         """Runs an operator's command."""

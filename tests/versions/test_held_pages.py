@@ -90,7 +90,7 @@ class HeldPages(Fixture):
             await_that("the save waits for the node", self.node.hangs)
         name = one.add(PROMPT[::-1], skip_reading_prefix_cache=True)
         await_that("the next request has the pages", lambda: one.step() or one.answers[name])
-        self.node.process.send_signal(signal.SIGCONT)
+        self.node.send_signal(signal.SIGCONT)
         one.finish()
         self.assertEqual(self.cached(one, PROMPT), 3 * BLOCK, "what is left on the device")
 
@@ -100,7 +100,7 @@ class HeldPages(Fixture):
             name = engine.add(PROMPT)
             await_that("the load has begun", lambda: engine.step() or self.node.hangs())
         engine.core.sleep(1, "keep")
-        self.node.process.send_signal(signal.SIGCONT)
+        self.node.send_signal(signal.SIGCONT)
         engine.core.wake_up()
         engine.finish()
         self.assertEqual((engine.cached[name], engine.worker.read["wrong"]), (LOADED, 0))

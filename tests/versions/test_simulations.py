@@ -9,7 +9,7 @@ import urllib.request
 from pathlib import Path
 
 from fixture import Fixture
-from node import Node, await_that
+from node import Node, Process, as_options
 
 BLOCK, TOKEN_BYTES, DEVICE_TOKENS, STEP_TOKENS = 64, 192, 10_880, 512
 """The node has as much room as the device."""
@@ -58,11 +58,9 @@ class Simulations(Fixture):
             "model_folder": str(TOKENIZER),
         }
         settings |= {"kv_bytes_per_token": TOKEN_BYTES, "device_tokens": DEVICE_TOKENS, "max_num_batched_tokens": STEP_TOKENS}
-        log = self.folder / "engine.log"
-        command = [os.environ["WEFT"], "engine-sim", *(f"--set={name}={json.dumps(value)}" for name, value in settings.items())]
-        process = self.enterContext(subprocess.Popen(command, stderr=self.enterContext(log.open("w"))))
+        process = Process([os.environ["WEFT"], "engine-sim", *as_options(settings)], self.folder / "engine.log")
         self.addCleanup(process.kill)
-        address = await_that("the engine serves", lambda: re.search(r"127\.0\.0\.1:[1-9]\d*", log.read_text()))[0]
+        address = process.wait_until(lambda: re.search(r"127\.0\.0\.1:[1-9]\d*", process.output()))[0]
         computed = 0
         for prompt in prompts:
             body = json.dumps({"prompt": prompt, "max_tokens": 4}).encode()
