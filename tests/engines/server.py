@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import signal
 import sys
 import urllib.request
 from pathlib import Path
@@ -56,16 +55,14 @@ class Server(Process):
 
     def kill(self) -> None:
         """Kills the API process and its children, one of which has the cache. Spares the one that frees their shared memory."""
+        if not self.is_running():
+            return
         api = psutil.Process(self.pid)
         for process in [api, *api.children(recursive=True)]:
             # Some processes end by themselves once others are gone.
             with contextlib.suppress(psutil.NoSuchProcess):
                 if "resource_tracker" not in " ".join(process.cmdline()):
                     process.kill()
-        self.wait()
-
-    def stop(self) -> None:
-        self.send_signal(signal.SIGTERM)
         self.wait()
 
 
