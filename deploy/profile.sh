@@ -24,6 +24,12 @@ cd "$out/load"
 trap 'kill $started 2>/dev/null || true' EXIT
 started=
 
+# A message with this role, and the manual's text from this byte on.
+message() {
+    text=$(cat "$top"/docs/*.md | tail -c +"$2" | head -c 2500 | tr -cd 'A-Za-z0-9 .,|' | sed 's/|/\\"/g')
+    printf '{"role":"%s","content":"%s"}' "$1" "$text"
+}
+
 model=$top/weft/assets/sim-8b
 endpoints=
 for n in 1 2 3 4; do
@@ -47,9 +53,12 @@ for policy in approximate weft; do
     url=http://127.0.9.9:8080
     curl -sS --retry 60 --retry-delay 1 --retry-all-errors -o /dev/null $url/v1/models
     "$out/release/weft" bench trace --url $url --api chat --loop closed --speed 10000 --length-scale 0.3 --requests 1000
-    for part in 1 2 3 4 5 6 7 8; do
-        text=$(cat "$top"/docs/*.md | tail -c +"${part}0000" | head -c 20000 | tr -cd 'A-Za-z0-9 .,|' | sed 's/|/\\"/g')
-        echo "{\"model\":\"sim-8b\",\"max_tokens\":16,\"messages\":[{\"role\":\"user\",\"content\":\"$text\"}]}" >chat.json
+    # The turns of a chat.
+    messages=$(message system 0)
+    for turn in 1 2 3 4 5 6 7 8; do
+        messages=$messages,$(message user "${turn}0000")
+        printf '{"model":"sim-8b","max_tokens":16,"messages":[%s]}' "$messages" >chat.json
+        messages=$messages,$(message assistant "${turn}5000")
         curl -sSf --no-progress-meter -Z --parallel-max 16 -H 'content-type: application/json' -d @chat.json "$url/v1/chat/completions#[1-500]" >/dev/null
     done
     # The counts are written when the process exits.
