@@ -120,6 +120,10 @@ class UpgradeWithIdentities(Upgrade):
     has_identities = True
 
 
+class UpgradeWithHealing(UpgradeWithIdentities):
+    release = "03f06e94"
+
+
 class Updates(Models, unittest.TestCase):
     def test_pages_follow_the_weights(self):
         for split in ({}, {"tp_size": 2}, {"pp_size": 2}):

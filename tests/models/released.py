@@ -53,3 +53,7 @@ class WithIdentitiesAndTails(Released):
     release = "48ee7d3d"
     has_identities = True
     models = (*Released.models, ("qwen35", connector), ("gemma4", connector))
+
+
+class WithWriteBacks(WithIdentitiesAndTails):
+    release = "03f06e94"

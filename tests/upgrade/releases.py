@@ -8,7 +8,7 @@ import time
 from cluster import ROOT
 
 # Commits of all releases whose users can upgrade to this version, oldest first. Each has a folder here, which record.py fills.
-RELEASES = ["88fda913", "f29358a9", "48ee7d3d"]
+RELEASES = ["88fda913", "f29358a9", "48ee7d3d", "03f06e94"]
 
 
 def folder_of(release: str) -> pathlib.Path:
