@@ -6,8 +6,8 @@ quantised experts. A connector is created too late to see such weights.
 
 from __future__ import annotations
 
-import contextlib
 import functools
+import logging
 import weakref
 from collections.abc import Callable
 from typing import Any, Final
@@ -15,6 +15,9 @@ from typing import Any, Final
 import torch
 
 from weft_kv import checksum
+from weft_kv.errors import logged
+
+logger = logging.getLogger("vllm.weft")
 
 HOOK: Final = "process_weights_after_loading"
 """The method in which vLLM's quantisation methods repack a layer."""
@@ -32,12 +35,12 @@ def observe(method: type) -> None:
     def observed(self: object, *args: Any, **kwargs: Any) -> object:  # noqa: ANN401 - as vLLM calls it
         layer = next((one for one in (*args, *kwargs.values()) if isinstance(one, torch.nn.Module)), None)
         before = None
-        with contextlib.suppress(Exception):
+        with logged(logger, "cannot read a layer before it is repacked"):
             earlier = CHECKSUMS.pop(layer, {})
             before = _matrices(layer)
         result = repack(self, *args, **kwargs)
         if before is not None:
-            with contextlib.suppress(Exception):
+            with logged(logger, "cannot take the checksum of a repacked layer"):
                 gone = before.keys() - _matrices(layer).keys()
                 CHECKSUMS[layer] = earlier | {name: checksum.of_tensors([(name, before[name])]) for name in gone}
         return result

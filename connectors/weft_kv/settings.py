@@ -55,8 +55,13 @@ class Settings:
     """Tokens that are computed and compared with stored ones, for each loaded token. 0: no samples; 1: every hit."""
     publish_tiers: bool = True
     """If vLLM publishes KV events, add some for the blocks in the node's memory and on its disk."""
+    assume_tested: bool = False
+    """Use write-backs and hidden requests also with a version of vLLM that weft is not tested with."""
 
     def __post_init__(self) -> None:
+        if self.assume_tested not in (True, False):
+            message = f"assume_tested is {self.assume_tested!r}: expected true or false, without quotes"
+            raise ValueError(message)
         if not isinstance(self.verify_share, int | float) or not 0 <= self.verify_share <= 1:
             message = f"verify_share is {self.verify_share!r}: expected a number from 0 (never) to 1 (every hit)"
             raise ValueError(message)

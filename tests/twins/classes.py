@@ -1,10 +1,11 @@
 """A twin that is made of vLLM's classes, as in tests/versions.
 
 A page is filled with a checksum of all that its KV would depend on: weights, adapter, image, tokens, layer and rank. Each step
-checks every page that a model would read.
+checks every page that a model would read. Outputs pass vLLM's `OutputProcessor`, with logprobs that differ for each request.
 """
 
 import copy
+import inspect
 import time
 import zlib
 from collections import Counter, OrderedDict
@@ -21,8 +22,11 @@ from ranks import declare
 from shapes import Layer, attention
 from vllm.lora.request import LoRARequest
 from vllm.multimodal.inputs import MultiModalFeatureSpec, MultiModalKwargsItem, PlaceholderRange
-from vllm.sampling_params import SamplingParams
+from vllm.sampling_params import RequestOutputKind, SamplingParams
 from vllm.v1.core.encoder_cache_manager import EncoderCacheManager
+from vllm.v1.engine import EngineCoreRequest
+from vllm.v1.engine.output_processor import OutputProcessor
+from vllm.v1.outputs import LogprobsLists
 from vllm.v1.request import Request
 from vllm.v1.worker.utils import allocate_kv_cache
 
@@ -81,7 +85,12 @@ class Rank(Worker):
     def execute_model(self, step):
         for name in (*step.preempted_req_ids, *step.finished_req_ids):
             self.sums.pop(name, None)
-        return super().execute_model(step)
+        output = super().execute_model(step)
+        if output.req_ids:
+            tokens = np.array([[self.sampled[name]] * 2 for name in output.req_ids])
+            logprobs = np.array([[-float(zlib.crc32(name.encode()) >> 16)] * 2 for name in output.req_ids])
+            output.logprobs = LogprobsLists(tokens, logprobs, np.ones(len(tokens), dtype=int))
+        return output
 
     def compute(self, name: str, first: int, count: int) -> list[int]:
         request, end = self.core.scheduler.requests[name], first + count
@@ -90,7 +99,7 @@ class Rank(Worker):
         sums = self.checksums(request, end)
         for names, table in zip(self.groups, self.core.scheduler.kv_cache_manager.get_block_ids(name), strict=True):
             for key in names:
-                layer, pages, salt = self.layers[key], self.pages[key], zlib.crc32(f"{key} {self.rank}".encode()) >> 1
+                layer, pages, salt = self.layers[key], self.pages[key], zlib.crc32(f"{key} {self.rank}".encode()) >> 2
                 reach = 1 if layer.kind == "state" else layer.window - 1 if layer.window else first
                 read = range(max(0, first - reach) // BLOCK, -(-first // BLOCK))
                 expected = np.array([sums[min(first, (at + 1) * BLOCK)] ^ salt for at in read])
@@ -101,16 +110,16 @@ class Rank(Worker):
         return [self.sampled[name]] if end >= request.num_tokens else []
 
     def checksums(self, request: Request, end: int) -> list[int]:
-        """Return the checksum of each prefix of a request, by its length."""
+        """Return the checksum of each prefix of a request, by its length. With more than 30 bits, some would be NaN."""
         origin = (
             self.weights,
             request.lora_request and request.lora_request.lora_path,
             [one.mm_hash for one in request.mm_features],
         )
-        sums = self.sums.setdefault(request.request_id, [zlib.crc32(repr(origin).encode()) >> 1])
+        sums = self.sums.setdefault(request.request_id, [zlib.crc32(repr(origin).encode()) >> 2])
         tokens = request.all_token_ids[len(sums) - 1 : end]
         for token in [*tokens, self.sampled[request.request_id]] if end > request.num_tokens else tokens:
-            sums.append(zlib.crc32(token.to_bytes(4, "little"), sums[-1]) >> 1)
+            sums.append(zlib.crc32(token.to_bytes(4, "little"), sums[-1]) >> 2)
         return sums
 
 
@@ -140,6 +149,8 @@ class ClassesTwin:
         self.engine = Engine(model, transfer, executor=executor(kind), **settings)
         self.api = self.engine.core
         self._meter = Meter(self.api.scheduler)
+        stats = next(name for name in inspect.signature(OutputProcessor).parameters if name.endswith("_stats"))
+        self._frontend = OutputProcessor(None, **{stats: False})
         self._children: dict[str, list[str]] = {}
         for rank in self.engine.workers:
             rank.costs = self._meter.costs
@@ -149,24 +160,32 @@ class ClassesTwin:
 
     def add(self, request: scenario.Request) -> None:
         """vLLM's frontend makes a request of each of `n` responses."""
-        params = SamplingParams(max_tokens=request.max_tokens, ignore_eos=True, temperature=0.0)
+        usual = {"ignore_eos": True, "detokenize": False, "logprobs": 1, "output_kind": RequestOutputKind.DELTA}
+        params = SamplingParams(max_tokens=request.max_tokens, temperature=0.0, **usual)
         lora = LoRARequest(f"a{request.adapter}", request.adapter, f"adapter-{request.adapter}") if request.adapter else None
         self._children[request.name] = [f"{request.name} {index}" for index in range(request.n)]
         for name in self._children[request.name]:
             images = [image(request.image)] if request.image else []
             prompt = [3] * IMAGE_TOKENS * len(images) + list(request.prompt)
-            hasher = self.api.request_block_hasher
-            self.api.add_request(Request(name, prompt, params, None, mm_features=images, lora_request=lora, block_hasher=hasher))
+            given = {"prompt_token_ids": prompt, "sampling_params": params, "mm_features": images, "lora_request": lora}
+            unused = dict.fromkeys(["pooling_params", "cache_salt", "data_parallel_rank"])
+            sent = EngineCoreRequest(request_id=name, external_req_id=name, arrival_time=time.time(), **given, **unused)
+            self._frontend.add_request(sent, None)
+            self.api.add_request(*self.api.preprocess_add_request(sent))
 
     def step(self):
         outputs, has_computed = self.api.step_fn()
         if not has_computed:
             # As vLLM's server does.
             time.sleep(0.001)
-        for output in outputs[0].outputs if outputs else ():
-            name, index = output.request_id.split()
-            for token in output.new_token_ids:
-                yield (name, int(index)), token, False
+        for batch in (outputs or {}).values():
+            packed = {"packed_logprobs": batch.packed_logprobs} if hasattr(batch, "packed_logprobs") else {}
+            for output in self._frontend.process_outputs(batch.outputs, **packed).request_outputs:
+                name, index = output.request_id.split()
+                (response,) = output.outputs
+                for token, best in zip(response.token_ids, response.logprobs or (), strict=True):
+                    logprobs = {other: one.logprob for other, one in best.items()}
+                    yield (name, int(index)), (token, logprobs, response.finish_reason), False
 
     def abort(self, names: list[str]) -> None:
         self.api.abort_requests([child for name in names for child in self._children[name]])

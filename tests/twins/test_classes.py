@@ -1,4 +1,4 @@
-"""Twins of vLLM's classes, with many seeds. SEEDS: how many, from FIRST_SEED on."""
+"""Twins of vLLM's classes, with many seeds and weft's default settings. SEEDS: how many, from FIRST_SEED on."""
 
 import contextlib
 import logging
@@ -13,7 +13,7 @@ from engine import make_model
 
 # isort: split
 
-from node import Node, await_that
+from node import Node, await_that, connector_config
 
 from classes import ClassesTwin
 from faults import Faults
@@ -37,7 +37,7 @@ def draw(seed: int) -> tuple[Scenario, str, dict, dict]:
         "enable_prefix_caching": kind == "recurrent" or chance.random() < 0.9,
     }
     vllm |= {"enable_lora": True, "max_loras": 3} if adapters else {}
-    weft = {"deadline": 0.2, "load_deadline": 0.2, "tails": chance.random() < 0.5, "verify_share": chance.choice((0, 0.005))}
+    weft = {"tails": True} if kind == "window" and chance.random() < 0.5 else {}
     return Scenario(seed, adapters=adapters, images=chance.choice((0, 0, 2))), kind, vllm, weft
 
 
@@ -80,7 +80,8 @@ class Twins(unittest.TestCase):
         node = Node(Path(stack.enter_context(tempfile.TemporaryDirectory())) / "node", "8MiB")
         stack.callback(node.stop)
         faults = stack.enter_context(Faults(node))
-        twins = [ClassesTwin(self.model, transfer, kind, vllm) for transfer in (None, node.engine("twin", **weft))]
+        connector = connector_config({"socket": str(node.socket), "endpoint": "twin", "model": "tiny"} | weft)
+        twins = [ClassesTwin(self.model, transfer, kind, vllm) for transfer in (None, connector)]
         for twin in twins:
             stack.callback(twin.engine.stop)
         if seed % 2:

@@ -267,6 +267,8 @@ class Engine:
         config = args.create_engine_config()
         executor = executor or type("Executor", (InThisProcess,), {"window": window})
         self.core = EngineCore(config, executor, False)  # noqa: FBT003 - its name changes
+        # As in `vllm serve`, whose handshake validates the configuration again.
+        config.instance_id = str(time.time_ns())
         self.workers = self.core.model_executor.workers
         self.worker = self.workers[0]
         for worker in self.workers:
@@ -293,7 +295,8 @@ class Engine:
             # As vLLM does, so that copies get on.
             time.sleep(0.001)
         for output in (outputs or {}).values():
-            for one in output.outputs:
+            # As vLLM's frontend, which ignores requests that it does not know.
+            for one in filter(lambda one: one.request_id in self.answers, output.outputs):
                 self.answers[one.request_id] += one.new_token_ids
                 if one.prefill_stats is not None:
                     self.cached[one.request_id] = one.prefill_stats.num_cached_tokens

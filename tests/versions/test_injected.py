@@ -9,7 +9,7 @@ from vllm.config import KVTransferConfig
 from vllm.engine.arg_utils import EngineArgs
 from weft_kv import endpoint
 from weft_kv.injected import start
-from weft_kv.injected import vllm as injected
+from weft_kv.vllm import versions
 
 from fixture import Fixture
 from node import await_that
@@ -23,11 +23,7 @@ class Injected(Fixture):
         settings = {name: value for name, value in self.node.settings("").items() if name not in {"endpoint", "url"}}
         given = json.dumps({"settings": settings, "container": 0, "drain_seconds": 120})
         self.enterContext(mock.patch.object(start, "VOLUME", self.folder))
-        self.enterContext(mock.patch.object(EngineArgs, "create_engine_config", EngineArgs.create_engine_config))
-        # Has vLLM load its plugins while this is no pod yet.
-        EngineArgs(model=str(self.model))
         self.enterContext(mock.patch.dict(os.environ, WEFT_INJECTED=given, WEFT_POD_NAME="vllm-0"))
-        injected.install()
 
     def configured(self, **arguments):
         """The configuration of a new container, which ends before its engine has started."""
@@ -60,6 +56,11 @@ class Injected(Fixture):
             config = self.configured()
         self.assertEqual((config.kv_transfer_config, config.shutdown_timeout), (None, 120))
         await_that("the node knows why", lambda: "expandable_segments" in self.node.log.read_text())
+
+    def test_a_version_that_is_too_old_says_so_first(self):
+        with mock.patch.object(versions, "running", return_value="0.30.0"), self.assertLogs("vllm.weft", "INFO") as logs:
+            self.assertIsNone(self.configured().kv_transfer_config)
+        self.assertRegex(logs.output[0], "weft is off.*upgrade vLLM")
 
     def test_what_the_user_has_set_stays(self):
         config = self.configured(kv_transfer_config=KVTransferConfig(**self.node.engine("own")), shutdown_timeout=7)

@@ -1,6 +1,11 @@
 """Host memory adds to the device: the node drops what vLLM has, and gets it back before vLLM does."""
 
+import contextlib
 import random
+import time
+from unittest import mock
+
+from weft_kv.vllm.device import DeviceCopies
 
 from fixture import Fixture
 from node import await_that
@@ -63,6 +68,26 @@ class WriteBack(Fixture):
         engine = self.filled()
         self.assertTrue(engine.core.reset_prefix_cache())
         self.assertEqual(self.hits(engine, range(25, 11, -1)), 14)
+
+    def test_a_stop_keeps_the_latest_prompts_however_long_that_takes(self):
+        engine, store = self.filled(), DeviceCopies.store
+        self.assertEqual(engine.core.vllm_config.shutdown_timeout, 0, "requests are aborted, as without weft")
+        with (
+            mock.patch.object(DeviceCopies, "store", lambda *args: time.sleep(2) or store(*args)),
+            contextlib.suppress(SystemExit),
+        ):
+            try:
+                raise SystemExit
+            finally:
+                engine.stop()
+        self.assertEqual(self.hits(self.engine("second", 0, DEVICE), range(25, 11, -1)), 14)
+
+    def test_an_engine_that_is_killed_while_it_drains_has_written_back(self):
+        engine = self.filled()
+        engine.core.is_running = lambda: False
+        self.cached(engine, [1])
+        engine.stop()
+        self.assertEqual(self.hits(self.engine("second", 0, DEVICE), range(25, 11, -1)), 14)
 
     def test_what_other_weights_have_computed_is_not_written_back_under_old_names(self):
         engine = self.filled()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import dataclasses
-import functools
 import importlib
 import logging
 import sys
@@ -16,24 +15,9 @@ from weft_kv.injected.start import Start
 logger = logging.getLogger("vllm.weft")
 
 
-def install() -> None:
-    """Step in where arguments become a configuration. A process that does that has imported them before it loads plugins."""
-    start = Start.of_pod()
-    arguments = getattr(sys.modules.get("vllm.engine.arg_utils"), "EngineArgs", None)
-    if start is None or arguments is None or not hasattr(arguments, "create_engine_config"):
-        return
-    create = arguments.create_engine_config
-
-    @functools.wraps(create)
-    def create_engine_config(self: Any, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401 - vLLM's
-        return _configure(start, self, lambda: create(self, *args, **kwargs))
-
-    arguments.create_engine_config = create_engine_config
-
-
-def _configure(start: Start, arguments: Any, create: Callable[[], Any]) -> Any:  # noqa: ANN401 - vLLM's
+def configure(start: Start, arguments: Any, create: Callable[[], Any]) -> Any:  # noqa: ANN401 - vLLM's
     """Return the configuration with weft if vLLM accepts that, and else the user's."""
-    # Otherwise, SIGTERM aborts the requests that run, and the blocks that only the device has are lost.
+    # Otherwise, SIGTERM aborts the requests that run.
     if getattr(arguments, "shutdown_timeout", None) == 0:
         arguments.shutdown_timeout = start.drain_seconds
     given = dict(vars(arguments))
@@ -43,7 +27,7 @@ def _configure(start: Start, arguments: Any, create: Callable[[], Any]) -> Any: 
     if given.get("kv_offloading_size") is not None:
         reason = "--kv-offloading-size replaces all other connectors: leave it out, and give that memory to weft"
     else:
-        reason = start.begin(hosts=given.get("nnodes", 1))
+        reason = _why_unsupported() or start.begin(hosts=given.get("nnodes", 1))
     if not reason:
         try:
             arguments.kv_transfer_config = _with_weft(transfer, start.settings)
@@ -54,7 +38,7 @@ def _configure(start: Start, arguments: Any, create: Callable[[], Any]) -> Any: 
             vars(arguments).update(given)
         else:
             arguments.kv_transfer_config = transfer
-            logger.info("weft: the connector is on, as the pod asks")
+            logger.info("weft: adding the connector to the engine's arguments, as the pod asks")
             return config
     config = create()
     try:
@@ -65,6 +49,14 @@ def _configure(start: Start, arguments: Any, create: Callable[[], Any]) -> Any: 
     except Exception:
         logger.exception("weft is off, and the engine runs without it: %s", reason)
     return config
+
+
+def _why_unsupported() -> str:
+    try:
+        from weft_kv.vllm import versions  # noqa: PLC0415 - it imports much of vLLM
+    except Exception as error:
+        return f"weft_kv does not know this version of vLLM ({type(error).__name__}: {error})"
+    return versions.why_too_old()
 
 
 def _with_weft(given: Any, settings: Mapping[str, Any]) -> Any:  # noqa: ANN401 - vLLM's

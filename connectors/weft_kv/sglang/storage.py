@@ -8,7 +8,6 @@ off, and every page is missing from then on. For the same reason, all that can b
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import threading
 from collections import Counter
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from sglang.srt.mem_cache import hicache_storage
 
 from weft_kv import endpoint, off
+from weft_kv.errors import logged
 from weft_kv.injected.start import unmark
 from weft_kv.settings import Settings
 from weft_kv.sglang.hooks import Hooks
@@ -224,7 +224,7 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
 
     def _extra(self) -> Any:
         given = (getattr(self._config, "extra_config", None) or {}).get("weft", {})
-        with contextlib.suppress(Exception):
+        with logged(logger, "cannot find out where the engine listens: set 'endpoint' and 'url'"):
             from weft_kv.sglang.engine import data_rank
 
             arguments = self._scheduler.server_args
@@ -250,14 +250,14 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         extra = self._extra()
         rank = None
         # What has failed may be one of these.
-        with contextlib.suppress(Exception):
+        with logged(logger, "cannot tell routers which models the engine serves"):
             arguments = self._scheduler.server_args
             # Only the node of the first rank registers the engine.
             if self._config.tp_rank or self._config.pp_rank:
                 extra = {name: value for name, value in extra.items() if name != "model"}
             else:
                 models = [arguments.served_model_name or arguments.model_path]
-        with contextlib.suppress(Exception):
+        with logged(logger, "cannot tell routers the engine's data-parallel rank"):
             from weft_kv.sglang.engine import data_rank
 
             rank = data_rank()

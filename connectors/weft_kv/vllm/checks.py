@@ -1,4 +1,4 @@
-"""Has the blocks of requests checked by probes: before they are used if they are suspect, else as samples beside the request."""
+"""Has the blocks of requests checked: before they are used if they are suspect, else as samples."""
 
 from __future__ import annotations
 
@@ -9,17 +9,24 @@ from weft_kv.verification import Verifier
 from weft_kv.vllm.prefix import Prefix
 from weft_kv.vllm.probes import Probes
 from weft_kv.vllm.samples import Samples
+from weft_kv.vllm.tracked import Tracked
+from weft_kv.withholding import Withholding
 
 
-class Checks:
-    """The checks of one engine."""
+class ProbeChecks:
+    """Checks by probes, beside the requests."""
 
     def __init__(self, probes: Probes, block_tokens: int) -> None:
         self._probes = probes
         self._block_tokens = block_tokens
         self._samples = Samples()
 
-    def awaits(self, verifier: Verifier, prefix: Prefix, loaded: range, give_up: Callable[[], None]) -> bool:
+    def end_of_load(self, verifier: Verifier, tracked: Tracked, prefix: Prefix, found: range) -> int | None:
+        """Return up to which of the found blocks a request loads. It compares the others. ``None``: it waits for a check."""
+        end = found.start if verifier.checks_all else found.stop
+        return None if self._awaits(verifier, prefix, range(found.start, end), tracked.note_failed_load) else end
+
+    def _awaits(self, verifier: Verifier, prefix: Prefix, loaded: range, give_up: Callable[[], None]) -> bool:
         """Whether a request has to wait for a check. ``give_up`` has it computed, if a block of its load cannot be checked."""
         if not verifier.is_wary:
             return False
@@ -40,6 +47,31 @@ class Checks:
         end = min(end, prefix.loadable(prefix.request.num_tokens))
         start = partial(self._probes.start, prefix, failed=lambda: None, is_sample=True)
         self._samples.choose(verifier, prefix.first(end), range(first, end), start)
+
+
+class InlineChecks:
+    """Checks without probes: a request computes the end of its own hit."""
+
+    def __init__(self, verifier: Verifier, *, is_divisible: bool) -> None:
+        self._withholding = Withholding(verifier)
+        self._is_divisible = is_divisible
+
+    def end_of_load(self, verifier: Verifier, tracked: Tracked, prefix: Prefix, found: range) -> int:
+        """As ``ProbeChecks.end_of_load``. vLLM asks again while the request waits, and gets the same result."""
+        if self._withholding.verifier is not verifier:
+            self._withholding = Withholding(verifier)
+        if not found:
+            return found.stop
+        if tracked.shortened_hit is None or tracked.shortened_hit[0] != found or verifier.is_wary:
+            hit = prefix.first(found.stop)[found.start :]
+            loaded = self._withholding.shorten(hit, lambda end: end if self._is_divisible else 0)
+            tracked.shortened_hit = found, found.start + loaded
+        return tracked.shortened_hit[1]
+
+    def sample(self, verifier: Verifier, prefix: Prefix, local_tokens: int, _loaded_tokens: int) -> None:
+        """A request gets its hit. A disputed block that the device has cannot be checked, so later requests avoid it."""
+        if verifier.is_wary:
+            self._withholding.first_to_avoid(prefix.first(prefix.complete(local_tokens)))
 
 
 def _fail(verifier: Verifier, block: bytes, give_up: Callable[[], None]) -> None:

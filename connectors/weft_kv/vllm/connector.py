@@ -9,6 +9,7 @@ If anything fails in either, the engine gets its pages back and runs on without 
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from vllm.distributed.kv_transfer.kv_connector.v1.base import (
@@ -18,7 +19,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     SupportsHMA,
 )
 
-from weft_kv import endpoint
+from weft_kv import endpoint, shutdown
 from weft_kv.injected.start import unmark
 from weft_kv.settings import Settings
 from weft_kv.vllm import idle, layout, names, start, versions
@@ -68,6 +69,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         self._has_started = False
         self._failure = ""
         """Why a hook of this rank has failed."""
+        self._failed_hooks: set[str] = set()
 
     @property
     def _active(self) -> SchedulerHalf | None:
@@ -79,7 +81,11 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
 
     def give_up(self, where: str, error: Exception) -> None:
         """Turn weft off for good. The scheduler reports that, once for each engine."""
+        is_new = where not in self._failed_hooks
+        self._failed_hooks.add(where)
         if self._is_off:
+            if is_new:
+                logger.error("weft has also failed in %s", where, exc_info=error)
             return
         self._is_off = True
         if self.role is KVConnectorRole.WORKER:
@@ -140,11 +146,16 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         """The KV cache is allocated, and all ranks have registered it. Weft serves the engine only if each can load and save."""
         unmark()
         self._core = Core()
+        exit_seconds = self._core.config.shutdown_timeout
+        is_extended = shutdown.restore(self._core.config)
         self._given = names.placed(self._given, names.data_rank_of(self._vllm_config), owner=self)
         self._core.before_standstill(self._give_back)
         self._scheduler = start.engine(self._core, self._vllm_config, kv_cache_manager, Settings.read(self._given))
         self._core.before_resets(self._abort_probes)
-        self._core.before_exit(self._scheduler.give_back)
+        if exit_seconds:
+            # Other data-parallel ranks may still be finishing their requests.
+            is_last = is_extended or not names.is_replica(self._kv_transfer_config.engine_id)
+            self._core.before_exit(partial(self._scheduler.give_back, exit_seconds), fails_requests=is_last)
 
     @hook()
     def set_xfer_handshake_metadata_pp_aware(self, metadata: object) -> None:
@@ -170,7 +181,6 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         if half := self._active:
             half.queue.check()
             self._core.before_steps(self._add_probes)
-            self._core.after_steps(self._drop_outputs_of_probes)
 
     @hook()
     def _add_probes(self) -> None:
@@ -181,11 +191,6 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     def _abort_probes(self) -> None:
         if self._scheduler is not None:
             self._scheduler.probes.abort_all()
-
-    @hook()
-    def _drop_outputs_of_probes(self, outputs: object) -> None:
-        if self._scheduler is not None:
-            self._scheduler.probes.drop_outputs(outputs)
 
     @hook(lambda: False)
     def may_load_async(self, request: Request) -> bool:
@@ -210,10 +215,10 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         tiers = self._active.tiers(request) if self._active and num_external_tokens else {}
         return {versions.hit_source(tier): tokens for tier, tokens in tiers.items()}
 
-    @hook(Orders)
+    @hook(partial(Orders, is_off=True))
     def build_connector_meta(self, scheduler_output: SchedulerOutput) -> KVConnectorMetadata:
         """Return the orders for a step."""
-        return half.orders(scheduler_output) if (half := self._active) else Orders()
+        return half.orders(scheduler_output) if (half := self._active) else Orders(is_off=True)
 
     @hook()
     def update_connector_output(self, connector_output: KVConnectorOutput) -> None:
@@ -305,9 +310,16 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
             self._worker.orders.stop()
 
     @hook()
+    def handle_preemptions(self, kv_connector_metadata: KVConnectorMetadata) -> None:
+        """A step is about to write pages. Once weft is off, end all copies: the scheduler's call for that may have failed."""
+        if self._worker is not None and isinstance(kv_connector_metadata, Orders) and kv_connector_metadata.is_off:
+            self._worker.orders.stop()
+
+    @hook()
     def bind_connector_metadata(self, connector_metadata: KVConnectorMetadata) -> None:
         """Take the orders of a step, whose work is not queued yet."""
         super().bind_connector_metadata(connector_metadata)
+        self.handle_preemptions(connector_metadata)
         if self._worker is not None:
             self._worker.step_begins(self._orders())
 

@@ -15,6 +15,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from weft_kv.errors import logged
+
 logger = logging.getLogger("vllm.weft")
 
 T = TypeVar("T")
@@ -51,6 +53,11 @@ class Core:
     def is_sleeping(self) -> bool:
         """Whether the memory of the weights may be unmapped."""
         return bool(self._core.model_executor.is_sleeping)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether this is a server that was asked to stop, and only finishes its requests."""
+        return hasattr(self._core, "is_running") and not self._core.is_running()
 
     def on_ranks(self, function: Callable[..., T], *args: object) -> list[T]:
         """Return ``function(worker, *args)`` of each rank, after the steps that are queued. Raises ``RankError``."""
@@ -106,17 +113,24 @@ class Core:
         _wrap(self._core, "reset_prefix_cache", reset_prefix_cache)
         _precede(self._core, "_finish_pause", prepare)
 
-    def before_exit(self, prepare: Callable[[], None]) -> None:
-        """Call a function before a server that was asked to stop ends its ranks. Without a timeout, it is killed at once."""
+    def before_exit(self, prepare: Callable[[], None], *, fails_requests: bool) -> None:
+        """Call a function before a server that was asked to stop ends its ranks.
+
+        ``fails_requests``: its frontend first learns that the core is gone, as if that had been killed. Otherwise it would pass
+        its health checks meanwhile, and accept requests, which in vLLM 0.32 then hang.
+        """
 
         def if_asked() -> None:
             if sys.exc_info()[0] is SystemExit:
+                if fails_requests and self.is_stopping:
+                    logger.info("weft: writing back before the engine stops. Its server now reports it as dead")
+                    with logged(logger, "requests that arrive while the engine stops may hang"):
+                        self._core._send_engine_dead()  # noqa: SLF001 - it has no public name
                 # The signal may have ended the ranks, too.
-                with contextlib.suppress(Exception):
+                with logged(logger, "the blocks that only the device has are lost"):
                     prepare()
 
-        if self.config.shutdown_timeout:
-            _precede(self._core, "shutdown", if_asked)
+        _precede(self._core, "shutdown", if_asked)
 
     def wake(self) -> None:
         """Have an idle server look for work. Safe from any thread. An engine without a loop only steps for its caller."""
@@ -140,16 +154,6 @@ class Core:
 
         _wrap(self._core, "add_request", add_request)
 
-    def after_steps(self, change: Callable[[Any], None]) -> None:
-        """Pass the outputs of each further step to a function, before the clients get them."""
-
-        def update_from_output(call: Callable[..., object], *args: object, **kwargs: object) -> object:
-            outputs = call(*args, **kwargs)
-            change(outputs)
-            return outputs
-
-        _wrap(self.scheduler, "update_from_output", update_from_output)
-
 
 @dataclass(frozen=True, slots=True)
 class _Failure:
@@ -163,7 +167,7 @@ def _in_rank(worker: object, function: Callable[..., T], *args: object) -> T | _
     except UnsupportedError as error:
         return _Failure(str(error))
     except Exception as error:
-        logger.debug("weft: %s failed", function.__name__, exc_info=error)
+        logger.warning("weft: %s failed", function.__name__, exc_info=error)
         return _Failure(f"{function.__name__} failed ({type(error).__name__}: {error})")
 
 

@@ -16,8 +16,14 @@ def coldest_first(pool: BlockPool) -> Iterator[KVCacheBlock]:
         page = page.next_free_block
 
 
+def hold(pool: BlockPool, pages: Sequence[KVCacheBlock]) -> Callable[[], None]:
+    """Keep pages from being reused, as a request does. Returns the function that frees them."""
+    pool.touch(pages)
+    return lambda: pool.free_blocks(pages[::-1])
+
+
 def borrow(pool: BlockPool, pages: Sequence[KVCacheBlock]) -> Callable[[], None]:
-    """Keep pages from being reused. Returns the function that puts them back where they were, as if nobody had used them."""
+    """As ``hold``, but free pages get their places in the queue back, as if nobody had used them. This relinks the queue."""
     queue = pool.free_block_queue
     places = []
     for page in pages:
@@ -27,12 +33,13 @@ def borrow(pool: BlockPool, pages: Sequence[KVCacheBlock]) -> Callable[[], None]
 
     def put_back() -> None:
         pool.free_blocks(pages[::-1])
+        head, free = queue.fake_free_list_head, queue.num_free_blocks
         for page, before, name in reversed(places):
             if page.ref_cnt == 0:
                 queue.remove(page)
                 is_there = before.next_free_block is not None and before.block_hash is name
-                _insert(page, before if is_there else queue.fake_free_list_head)
-                queue.num_free_blocks += 1
+                _insert(page, before if is_there else head)
+                queue.num_free_blocks = free
 
     return put_back
 

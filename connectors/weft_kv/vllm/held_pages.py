@@ -9,12 +9,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from vllm.v1.core.block_pool import BlockPool
 from vllm.v1.core.kv_cache_utils import KVCacheBlock
 from vllm.v1.request import Request
 
+from weft_kv.errors import call_all
 from weft_kv.vllm import free_pages
 from weft_kv.vllm.orders import LoadOrder, Orders, Outcome, Report, SaveOrder
 from weft_kv.vllm.request_queue import RequestQueue
@@ -45,9 +47,16 @@ class HeldPages:
     """The open orders of an engine. Each keeps pages, which bounds their number."""
 
     def __init__(
-        self, queue: RequestQueue, pool: BlockPool, ranks: int, stop_ranks: Callable[[int, list[SaveOrder]], list[Report]]
+        self,
+        queue: RequestQueue,
+        pool: BlockPool,
+        ranks: int,
+        stop_ranks: Callable[[int, list[SaveOrder], float], list[Report]],
+        *,
+        may_relink: bool,
     ) -> None:
         """``stop_ranks`` returns when no rank works on an order up to that number, or ever will. It gets last write-backs."""
+        self._hold = free_pages.borrow if may_relink else free_pages.hold
         self._queue = queue
         self._pool = pool
         self._ranks = ranks
@@ -87,7 +96,7 @@ class HeldPages:
         numbers = dict.fromkeys(page for transfer in order.transfers + order.compared for page in transfer.pages_from(0))
         pages = [self._pool.blocks[number] for number in numbers]
         free_before = self._pool.get_num_free_blocks()
-        put_back = free_pages.borrow(self._pool, pages)
+        put_back = self._hold(self._pool, pages)
         borrowed = free_before - self._pool.get_num_free_blocks()
         self.borrowed_pages += borrowed
 
@@ -146,18 +155,26 @@ class HeldPages:
         """Whether the ranks should long have reported the oldest order."""
         return bool(self._open) and time.monotonic() - next(iter(self._open.values())).since > ORDER_SECONDS_MAX
 
-    def end_all(self) -> None:
-        """Give all pages back. Saves get a moment to finish. Requests with a load wait again, as if they had just arrived."""
-        for report in self._stop_ranks(self._last_number, self._next.write_backs) if self._open else ():
+    def end_all(self, grace: float) -> None:
+        """Give all pages back. Saves get ``grace`` seconds. Requests with a load wait again, as if they had just arrived.
+
+        The pages are back even if this raises. Weft then turns off, so that ranks stop before the next step uses any.
+        """
+        call_all([partial(self._stop, grace), self._fail_orders, self._put_requests_back, self.take_orders])
+
+    def _stop(self, grace: float) -> None:
+        for report in self._stop_ranks(self._last_number, self._next.write_backs, grace) if self._open else ():
             self.record(report)
-        for number in reversed(list(self._open)):
-            self._open[number].outcomes.append(Outcome(number))
-            self._end(number)
-        for request in filter(None, [self._offered, *reversed(self.loads)]):
-            self._queue.end_load(request)
-            self._queue.put_back(request)
+
+    def _fail_orders(self) -> None:
+        for number, order in self._open.items():
+            order.outcomes.append(Outcome(number))
+        call_all([partial(self._end, number) for number in reversed(self._open)])
+
+    def _put_requests_back(self) -> None:
+        requests = filter(None, [self._offered, *reversed(self.loads)])
         self.loads.clear()
-        self.take_orders()
+        call_all(partial(step, request) for request in requests for step in (self._queue.end_load, self._queue.put_back))
 
     def _add(self, order: _OpenOrder) -> int:
         self._last_number += 1

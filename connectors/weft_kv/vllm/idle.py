@@ -6,13 +6,13 @@ by ``load``.
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import logging
 import sys
 from typing import TYPE_CHECKING, Any
 
 from weft_kv import off
+from weft_kv.errors import logged
 from weft_kv.vllm import hooks, names, versions
 from weft_kv.vllm.core import Core, UnsupportedError
 
@@ -85,7 +85,7 @@ def report_failure(config: Any, settings: Mapping[str, Any], where: str, error: 
 
 def _report(config: Any, settings: Mapping[str, Any], reason: str, error: Exception | None = None, *, is_connector: bool) -> None:  # noqa: ANN401
     models, data_rank = [], None
-    with contextlib.suppress(Exception):
+    with logged(logger, "cannot tell routers which models the engine serves"):
         config = config or Core().config
         models = names.served_names(config)
         data_rank = names.data_rank_of(config) if is_connector else names.tier_rank_of(config)

@@ -71,6 +71,8 @@ class Orders(KVConnectorMetadata):  # type: ignore[misc]  # vLLM has no types he
     """Numbers of earlier orders."""
     idle: bool = False
     """Whether the engine has nothing to compute."""
+    is_off: bool = False
+    """Weft is off, and this step may use the pages of all earlier orders."""
 
 
 @dataclass(slots=True)

@@ -1,17 +1,17 @@
 """Probes: requests of weft's own, which compute some blocks of a prompt so that they can be compared with the stored ones.
 
 So no request of a client loses a part of its hit, and blocks can be checked that only the device's prefix cache serves. A probe
-has the prompt up to the end of its blocks. Like any request, it finds or loads what comes before them. Nobody gets its output.
+has the prompt up to the end of its blocks. Like any request, it finds or loads what comes before them. Nobody gets its output:
+vLLM's frontend ignores that of a request which it does not know, as after an abort. It must stay in the step's list, by whose
+positions vLLM 0.36 finds the logprobs of the others.
 """
-
-# ruff: noqa: ANN401 - vLLM has no types here
 
 from __future__ import annotations
 
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from vllm.sampling_params import SamplingParams
 from vllm.v1.request import Request, RequestStatus
@@ -114,11 +114,6 @@ class Probes:
         if self._in_engine:
             self._queue.abort(list(self._in_engine))
             self._in_engine.clear()
-
-    def drop_outputs(self, by_client: Any) -> None:
-        """Take the outputs of probes out of those of a step."""
-        if self._count and (batch := (by_client or {}).get(0)) is not None:
-            batch.outputs = [one for one in batch.outputs if not one.request_id.startswith(NAME)]
 
 
 def _front(request: Request, name: str, tokens: int) -> Request:

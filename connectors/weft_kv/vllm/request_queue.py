@@ -45,6 +45,11 @@ class RequestQueue:
         return self._scheduler.pause_state is not PauseState.UNPAUSED
 
     @property
+    def is_draining(self) -> bool:
+        """Whether the engine stops after its present requests. It is killed if they take too long."""
+        return self._core.is_stopping
+
+    @property
     def has_requests(self) -> bool:
         """Whether requests run or wait."""
         return bool(self._scheduler.has_unfinished_requests())

@@ -5,18 +5,21 @@ The amount to load is decided here for all ranks. While that is open, vLLM's sch
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Mapping
+from functools import partial
 
 from vllm.config import VllmConfig
 from vllm.v1.core.kv_cache_manager import KVCacheManager
 from vllm.v1.core.sched.output import SchedulerOutput
 from vllm.v1.request import Request
 
+from weft_kv.errors import call_all
 from weft_kv.settings import Settings
 from weft_kv.vllm.admission import Admission
 from weft_kv.vllm.announcement import Announcement
-from weft_kv.vllm.checks import Checks
+from weft_kv.vllm.checks import InlineChecks, ProbeChecks
 from weft_kv.vllm.held_pages import HeldPages
 from weft_kv.vllm.loads import Loads
 from weft_kv.vllm.lookups import Lookups
@@ -34,6 +37,8 @@ from weft_kv.vllm.tracked import Prefixes, Tracked
 from weft_kv.vllm.versions import may_load
 from weft_kv.vllm.write_backs import WriteBacks
 
+logger = logging.getLogger("vllm.weft")
+
 
 class SchedulerHalf:
     """The part of the connector in vLLM's scheduler: one for each engine."""
@@ -49,6 +54,7 @@ class SchedulerHalf:
         held: HeldPages,
         write_backs: WriteBacks,
         probes: Probes,
+        checks: ProbeChecks | InlineChecks,
         events: TierEvents | None,
         *,
         is_one_of_several: bool,
@@ -64,7 +70,8 @@ class SchedulerHalf:
         self._saves = Saves(origins, plan, cache, held, write_backs.backed)
         self.write_backs = write_backs
         self.probes = probes
-        self._checks = Checks(probes, plan.block_tokens)
+        self._checks = checks
+        self._deadline = settings.deadline
         hash_tokens, lookahead = cache.block_pool.hash_block_size, config.num_prefill_lookahead_tokens
         self._prefixes = Prefixes(origins, self.lookups, plan.block_tokens, hash_tokens, lookahead)
         self._admission = Admission(config, queue, held.loads)
@@ -184,7 +191,8 @@ class SchedulerHalf:
         if (rate := self._speed.ends()) is not None:
             self.client.computes(rate)
         if self.held.is_overdue:
-            self.held.end_all()
+            logger.warning("weft: the ranks have not reported a load or a save for a minute, so all are ended")
+            self.held.end_all(self._deadline)
 
     def finished(self, request: Request) -> None:
         """A request ends."""
@@ -203,24 +211,21 @@ class SchedulerHalf:
         if tracked is not None and tracked.announcement is not None:
             tracked.announcement.end(tracked.progress.saved_blocks)
 
-    def give_back(self) -> None:
-        """Give the engine all its pages back, and the node its memory. Requests whose load this cancels may have another."""
-        self.probes.abort_all()
+    def give_back(self, grace: float | None = None) -> None:
+        """Give the engine all its pages back, and the node its memory, even if a part of that raises.
+
+        Saves and write-backs get ``grace`` seconds each, or ``deadline``. Requests whose load this cancels may have another.
+        """
         loading = [self._requests.get(request.request_id) for request in self.held.loads]
-        self.held.end_all()
-        self.lookups.release_all()
-        self.write_backs.order_all()
-        self.held.end_all()
+        end_all = partial(self.held.end_all, grace or self._deadline)
+        call_all([self.probes.abort_all, end_all, self.lookups.release_all, self.write_backs.order_all, end_all])
         for tracked in filter(None, loading):
             tracked.has_failed_load = False
 
     def turn_off(self) -> None:
         """Forget all requests. From now on, only ``give_back`` and ``close`` are called."""
-        self.queue.unreserve()
         self._requests.clear()
-        self.write_backs.backed.turn_off()
-        if self._events is not None:
-            self._events.turn_off()
+        call_all([self.queue.unreserve, self.write_backs.backed.turn_off, *([self._events.turn_off] if self._events else [])])
 
     def close(self) -> None:
         """Leave the cluster."""
@@ -266,9 +271,9 @@ class SchedulerHalf:
         found_blocks = max(found.found_blocks, blocks.start)
         if end_block is not None:
             return max(0, found_blocks * size - local_tokens)
-        loaded_blocks = blocks.start if verifier.checks_all else found_blocks
-        tracked.awaits_probe = self._checks.awaits(verifier, prefix, range(blocks.start, loaded_blocks), tracked.note_failed_load)
-        if tracked.awaits_probe:
+        loaded_blocks = self._checks.end_of_load(verifier, tracked, prefix, range(blocks.start, found_blocks))
+        if loaded_blocks is None:
+            tracked.awaits_probe = True
             return None
         tracked.progress = Progress(loaded_blocks, range(loaded_blocks, found_blocks))
         if self._plan.tails and (matched_blocks := found.first_block + found.lookup.matched) > found_blocks:

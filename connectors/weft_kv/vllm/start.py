@@ -11,6 +11,7 @@ import logging
 import weakref
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final
 
 import torch
@@ -23,9 +24,10 @@ from weft_kv.attachment import attach, endpoint_of
 from weft_kv.settings import Settings
 from weft_kv.vllm import devices, versions
 from weft_kv.vllm.backed_blocks import BackedBlocks
+from weft_kv.vllm.checks import InlineChecks, ProbeChecks
 from weft_kv.vllm.comparison import Comparator, has_four_bits
 from weft_kv.vllm.contract import derive
-from weft_kv.vllm.core import Core
+from weft_kv.vllm.core import Core, UnsupportedError
 from weft_kv.vllm.groups import groups_of
 from weft_kv.vllm.held_pages import HeldPages
 from weft_kv.vllm.layers import RankCache, host_of, views_of
@@ -45,8 +47,9 @@ from weft_kv.vllm.write_backs import WriteBacks
 
 logger = logging.getLogger("vllm.weft")
 
-_RANKS: Final[weakref.WeakValueDictionary[tuple[str, int], Rank]] = weakref.WeakValueDictionary()
-"""The ranks in this process. A worker does not lead to its connector if that is one of several."""
+_REGISTERED: Final[weakref.WeakValueDictionary[tuple[str, int], Rank]] = weakref.WeakValueDictionary()
+"""The ranks in this process that their workers have not found yet. A worker does not lead to its connector if that is one of
+several. The key holds only while the engine starts: vLLM's server gives the configuration a new ``instance_id`` afterwards."""
 
 
 @dataclass
@@ -59,11 +62,12 @@ class Rank:
     half: WorkerHalf | None = None
 
     def __post_init__(self) -> None:
-        _RANKS[_key(self.config)] = self
+        _REGISTERED[_key(self.config)] = self
 
 
 def engine(core: Core, config: VllmConfig, cache: KVCacheManager, settings: Settings) -> SchedulerHalf:
     """Attach the engine and its ranks. Raises ``UnsupportedError``."""
+    is_tested = _check_version(settings)
     data_rank = data_rank_of(config)
     plan, contracts = derive(config, groups_of(cache), core.on_ranks(describe_cache), settings)
     contract = Contract(**contracts[host_of(config, settings)])
@@ -77,12 +81,13 @@ def engine(core: Core, config: VllmConfig, cache: KVCacheManager, settings: Sett
         raise
     logger.info("weft: endpoint %s (%s) at %s, %r", endpoint_of(settings, data_rank), settings.url, settings.socket, contract)
     queue = RequestQueue(core)
-    held = HeldPages(queue, pool, len(plan.ranks), lambda last, saves: core.on_ranks(stop_rank, last, saves, settings.deadline))
+    held = HeldPages(queue, pool, len(plan.ranks), partial(core.on_ranks, stop_rank), may_relink=is_tested)
     # The nodes of further hosts could not recall their parts: the scheduler is not attached to them.
-    backed = BackedBlocks(origins, plan, pool, held, is_enabled=settings.write_back and not plan.has_further_hosts)
+    backed = BackedBlocks(origins, plan, pool, held, is_enabled=is_tested and settings.write_back and not plan.has_further_hosts)
     recalls, step_tokens = Recalls(origins.client, core.wake), config.scheduler_config.max_num_batched_tokens
     write_backs = WriteBacks(backed, recalls, plan, pool, queue, held, step_tokens=step_tokens, deadline=settings.deadline)
     events = TierEvents.of(core, cache, plan, origins, settings)
+    probes = Probes(queue, plan.block_tokens, pool.hash_block_size)
     return SchedulerHalf(
         config,
         settings,
@@ -92,10 +97,25 @@ def engine(core: Core, config: VllmConfig, cache: KVCacheManager, settings: Sett
         queue,
         held,
         write_backs,
-        Probes(queue, plan.block_tokens, pool.hash_block_size),
+        probes,
+        ProbeChecks(probes, plan.block_tokens) if is_tested else InlineChecks(origins.verifier, is_divisible=plan.is_divisible),
         events,
         is_one_of_several=is_one_of_several(core, config),
     )
+
+
+def _check_version(settings: Settings) -> bool:
+    """Return whether weft may rely on what vLLM's internals mean. They change between releases, under the same names."""
+    if settings.assume_tested or versions.running() in versions.TESTED:
+        return True
+    if reason := versions.why_too_old():
+        raise UnsupportedError(reason)
+    logger.warning(
+        "weft: %s. It loads and stores blocks, but sends no hidden requests and leaves vLLM's free list alone: host memory "
+        'also holds what the device has, and verification shortens some hits. Upgrade weft, or set "assume_tested": true',
+        versions.advice(),
+    )
+    return False
 
 
 def is_one_of_several(core: Core, config: VllmConfig) -> bool:
@@ -104,15 +124,16 @@ def is_one_of_several(core: Core, config: VllmConfig) -> bool:
 
 
 def describe_cache(worker: Any) -> RankCache:
-    """Describe the KV cache of this rank."""
-    rank = _RANKS[_key(worker.vllm_config)]
+    """Describe the KV cache of this rank, which its worker knows from now on."""
+    rank = _REGISTERED.pop(_key(worker.vllm_config))
+    worker.weft_rank = weakref.proxy(rank)
     host = host_of(rank.config, _settings(rank.config))
     return RankCache(rank_of(rank.config), host, tuple(views_of(rank.caches, rank.declared)))
 
 
 def attach_rank(worker: Any, plan: Plan, contracts: Mapping[str, Mapping[str, Any]], endpoint: str) -> None:
     """Attach this rank with the contract of its host."""
-    rank = _RANKS[_key(worker.vllm_config)]
+    rank: Rank = worker.weft_rank
     config, settings = rank.config, replace(_settings(rank.config), endpoint=endpoint)
     host, own = host_of(config, settings), plan.ranks[rank_of(config)]
     contract = Contract(**contracts[host])
@@ -128,17 +149,19 @@ def attach_rank(worker: Any, plan: Plan, contracts: Mapping[str, Mapping[str, An
 
 def stop_rank(worker: Any, last_number: int, write_backs: list[SaveOrder], grace: float) -> Report:
     """End this rank's orders up to a number. Saves, and these further ones, get ``grace`` seconds to finish."""
-    half = _RANKS[_key(worker.vllm_config)].half
+    half: WorkerHalf | None = worker.weft_rank.half
     if half is None:
         return Report()
-    half.save(write_backs)
-    half.orders.stop(last_number, grace)
+    try:
+        half.save(write_backs)
+    finally:
+        half.orders.stop(last_number, grace)
     return Report(half.orders.take())
 
 
 def detach_rank(worker: Any) -> None:
     """Give the node its memory back."""
-    rank = _RANKS[_key(worker.vllm_config)]
+    rank: Rank = worker.weft_rank
     half, rank.half = rank.half, None
     if half is not None:
         half.close()

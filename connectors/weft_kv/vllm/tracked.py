@@ -38,6 +38,8 @@ class Tracked:
     """Leading blocks that were described for KV events."""
     awaits_probe: bool = False
     """Whether it has to wait for one. That must not wait for its place in the batch then."""
+    shortened_hit: tuple[range, int] | None = None
+    """Blocks that the node has for it, and where their load ends, so that the rest can be checked without a probe."""
     is_counted: bool = False
     """Whether it was counted among those that depend on its hit."""
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import re
 from importlib import metadata
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from vllm.v1.request import Request
 
 TESTED: Final = ("0.31.0", "0.32.0", "0.33.0", "0.34.0", "0.35.0", "0.36.0")
-"""Versions of vLLM that the tests run with. Others may work, too."""
+"""Versions of vLLM that the tests run with. docs/engines.md says until when each has to stay."""
 
 
 def running() -> str:
@@ -29,6 +30,13 @@ def running() -> str:
 def advice() -> str:
     """Say which versions work, for a message that weft is off."""
     return f"this is vLLM {running()}; weft is tested with vLLM {TESTED[0]} to {TESTED[-1]}"
+
+
+def why_too_old() -> str:
+    """Say so if this is a release before the tested ones. A build from source without git's tags calls itself 0.1.dev."""
+    release = re.fullmatch(r"(\d+)\.(\d+)\.\d+(?:\.post\d+)?", running())
+    oldest = [int(number) for number in TESTED[0].split(".")[:2]]
+    return f"upgrade vLLM: {advice()}" if release and [int(number) for number in release.groups()] < oldest else ""
 
 
 def specs(group: Any) -> dict[str, KVCacheSpec]:  # noqa: ANN401 - a class of some versions

@@ -98,6 +98,9 @@ class WriteBacks:
 
     def order(self, scheduled: Mapping[str, int], tokens: int) -> None:
         """Order what is due with a step of so many tokens. It must not have added blocks yet: they are still to be computed."""
+        if self.backed.by_page and self._queue.is_draining:
+            self.order_all()
+            self.backed.turn_off()
         for slots in self.recalls.take():
             self.backed.write_back(filter(None, map(self.backed.by_slot.get, slots)))
         self._tokens_to_look -= tokens
