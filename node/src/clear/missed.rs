@@ -2,6 +2,9 @@
 //!
 //! Each clear is a notice. A file in the state directory says which of them host memory and each drive have had. When the
 //! node starts, it serves from neither before it has asked for notices, and has dropped what these name.
+//!
+//! Any clear is widened to one of everything when it gets old. So a part also records the clears of other nodes as had, and
+//! a widened one never reaches the bucket: only the part that is behind loses its blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -93,7 +96,13 @@ impl Clears {
         let scope = ClearScope { nodes, ..request.scope() };
         let pinned = pinned(self.leases.as_ref(), scope.pins).await?;
         let drives = self.open_drives();
-        self.notices.add(NoticeSet { clears: [(number, scope.clone())].into(), ..NoticeSet::default() });
+        let notice = NoticeSet { clears: [(number, scope.clone())].into(), ..NoticeSet::default() };
+        // The operator tells only the nodes that are meant.
+        if scope.nodes.is_empty() {
+            self.notices.add(notice);
+        } else {
+            self.notices.post(notice);
+        }
         let (response, unsettled) = clear_all_tiers(&self.tiers, &peer.name, Selection::of(&scope, pinned)).await?;
         if unsettled == Some(Unsettled::TooSlow) {
             return Err(Unsettled::TooSlow.into());
@@ -127,22 +136,34 @@ impl Clears {
     async fn repeat(&self) {
         let _turn = self.turn.lock().await;
         let before = self.record.lock().clone();
-        for (number, scope) in self.mine() {
+        let notices = self.notices.all();
+        for (&number, scope) in notices.clears.iter().filter(|(_, scope)| scope.includes(&self.me)) {
             let mut drives = self.open_drives();
             drives.retain(|(path, _)| self.lacks(path, number));
             let is_in_memory = !self.record.lock().memory.contains(&number);
             if !is_in_memory && drives.is_empty() {
                 continue;
             }
-            let selection = self.selection(&scope).await;
+            let is_widened = notices.widened_clear() == Some(number);
+            let selection = self.selection(scope).await;
             let (paths, stores): (Vec<_>, Vec<_>) = drives.into_iter().unzip();
             let is_settled = match is_in_memory {
-                true => self.repeat_everywhere(number, selection).await,
+                // Memory may have passed blocks on. Those that the bucket had before this node started were cleared by others.
+                true if number / 1000 > self.started_ms && !is_widened => self.repeat_everywhere(selection).await,
+                true => self.repeat_on_host(selection).await,
                 false => self.repeat_on_drives(stores, selection).await,
             };
-            tracing::info!(number, is_in_memory, drives = paths.len(), is_settled, "repeated a clear that was missed");
+            tracing::info!(
+                number,
+                is_widened,
+                is_in_memory,
+                drives = paths.len(),
+                is_settled,
+                "repeated a clear that was missed"
+            );
             self.note(number, is_in_memory, paths.into_iter().filter(|_| is_settled));
         }
+        self.note_those_of_others(&notices);
         if *self.record.lock() != before
             && let Err(error) = self.save().await
         {
@@ -162,12 +183,12 @@ impl Clears {
         }
     }
 
-    /// Memory may have passed blocks on. But those that the bucket had before this node started were cleared by others.
-    async fn repeat_everywhere(&self, number: u64, selection: Selection) -> bool {
-        if number / 1000 > self.started_ms {
-            let cleared = clear_all_tiers(&self.tiers, self.me.name(), selection).await;
-            return cleared.is_ok_and(|(_, unsettled)| unsettled != Some(Unsettled::TooSlow));
-        }
+    async fn repeat_everywhere(&self, selection: Selection) -> bool {
+        let cleared = clear_all_tiers(&self.tiers, self.me.name(), selection).await;
+        cleared.is_ok_and(|(_, unsettled)| unsettled != Some(Unsettled::TooSlow))
+    }
+
+    async fn repeat_on_host(&self, selection: Selection) -> bool {
         let own = Tiers { objects: None, ..self.tiers.clone() };
         let dropped = spawn_blocking(move || drop_blocks(&own, &selection, SETTLED_WITHIN)).await;
         dropped.is_ok_and(|dropped| dropped.unsettled != Some(Unsettled::TooSlow))
@@ -191,7 +212,7 @@ impl Clears {
 
     fn mine(&self) -> Vec<(u64, ClearScope)> {
         let mut clears = self.notices.all().clears.clone();
-        clears.retain(|_, scope| scope.nodes.is_empty() || scope.nodes.contains(&self.me));
+        clears.retain(|_, scope| scope.includes(&self.me));
         clears.into_iter().collect()
     }
 
@@ -205,14 +226,28 @@ impl Clears {
     }
 
     fn note(&self, number: u64, is_in_memory: bool, drives: impl Iterator<Item = PathBuf>) {
-        let oldest = self.notices.all().clears.keys().next().copied().unwrap_or_default();
         let Record { memory, drives: by_drive } = &mut *self.record.lock();
         memory.extend(is_in_memory.then_some(number));
         for drive in drives {
             by_drive.entry(drive).or_default().insert(number);
         }
-        for had in by_drive.values_mut().chain([memory]) {
+    }
+
+    /// Only up to the first clear that a part lacks: once widened, a clear stands for all earlier ones.
+    fn note_those_of_others(&self, notices: &NoticeSet) {
+        let oldest = notices.clears.keys().next().copied().unwrap_or_default();
+        let Record { memory, drives } = &mut *self.record.lock();
+        for drive in self.tiers.disk.iter().flat_map(|disk| disk.drives()).filter(|_| !notices.clears.is_empty()) {
+            drives.entry(drive.path().to_owned()).or_default();
+        }
+        for had in drives.values_mut().chain([memory]) {
             had.retain(|number| *number >= oldest);
+            for (number, scope) in &notices.clears {
+                if scope.includes(&self.me) && !had.contains(number) {
+                    break;
+                }
+                had.insert(*number);
+            }
         }
     }
 

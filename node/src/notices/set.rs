@@ -76,6 +76,17 @@ pub(crate) struct ClearScope {
     pub(crate) pins: Option<u64>,
 }
 
+impl ClearScope {
+    pub(crate) fn includes(&self, node: &NodeId) -> bool {
+        self.nodes.is_empty() || self.nodes.contains(node)
+    }
+
+    /// The room that it takes, in blocks.
+    fn size(&self) -> usize {
+        self.blocks.as_ref().map_or(0, Vec::len) + 4 * self.nodes.len() + self.contracts.len()
+    }
+}
+
 /// Some notices, or all that a node has.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NoticeSet {
@@ -126,13 +137,22 @@ impl NoticeSet {
     fn widen_old_clears(&mut self) {
         let mut size = 0;
         let last = self.clears.iter().rev().enumerate().find(|(newer, (_, scope))| {
-            size += scope.blocks.as_ref().map_or(0, Vec::len) + 4 * scope.nodes.len() + scope.contracts.len();
+            size += scope.size();
             *newer >= CLEARS_MAX || size > CLEARED_MAX || **scope == ClearScope::default()
         });
         if let Some(number) = last.map(|(_, (number, _))| *number) {
             self.clears = self.clears.split_off(&number);
             self.clears.insert(number, ClearScope::default());
         }
+    }
+
+    /// The number of that clear. An operator's clear of everything looks the same, and counts as widened once the later
+    /// ones take half of the room.
+    pub(crate) fn widened_clear(&self) -> Option<u64> {
+        let (number, scope) = self.clears.first_key_value()?;
+        let size: usize = self.clears.values().map(ClearScope::size).sum();
+        let is_crowded = self.clears.len() > CLEARS_MAX / 2 || size > CLEARED_MAX / 2;
+        (is_crowded && *scope == ClearScope::default()).then_some(*number)
     }
 
     /// The form in files and buckets.
@@ -197,6 +217,7 @@ mod tests {
             let mut all: Vec<_> = (0..12).map(|number| clear(number, random.random_range(8_000..20_000))).collect();
             let in_order = merged(all.clone());
             assert_eq!(in_order.clears.first_key_value().unwrap().1, &ClearScope::default());
+            assert_eq!(in_order.widened_clear(), in_order.clears.keys().next().copied());
             assert_eq!(in_order.clears[&11], all[11].clears[&11]);
             all.shuffle(&mut random);
             let halves = [merged(all.split_off(6)), merged(all)];

@@ -185,7 +185,8 @@ impl Cluster {
     }
 
     fn signal(&self, name: &str, signal: Signal) -> Result<()> {
-        let (_, pid) = self.pids()?.into_iter().find(|(running, _)| running == name).context("no such process")?;
+        let restarted = self.restarted.iter().map(|(name, child)| (name.clone(), child.id()));
+        let (_, pid) = restarted.chain(self.pids()?).find(|(running, _)| running == name).context("no such process")?;
         kill(pid, signal)
     }
 

@@ -75,8 +75,28 @@ impl Fleet {
     }
 
     fn of_prompt(&self, number: u32, args: &[&str]) {
+        self.of_tokens((number << 16..).take(64 * BLOCKS), args);
+    }
+
+    /// Clears so many blocks, which nobody has, that all earlier clears are widened.
+    fn overflow_clears(&self) {
+        for number in 0..16 {
+            self.of_tokens(std::iter::repeat_n(number, 64 * 4095), &["clear", "--yes"]);
+        }
+    }
+
+    fn add_bucket(&mut self, node: u8) {
+        let file = self.cluster.state().join(format!("config/node-{node}.toml"));
+        let config = fs::read_to_string(&file).unwrap();
+        let url = format!("file://{}/bucket", self.cluster.state().display());
+        fs::write(file, format!("{config}\n[object]\nurl = \"{url}\"\nsize = \"1GiB\"\n")).unwrap();
+        self.cluster.kill_and_wait(&format!("node-{node}")).unwrap();
+        self.start_node(node, "open");
+    }
+
+    fn of_tokens(&self, tokens: impl Iterator<Item = u32>, args: &[&str]) {
         let file = self.cluster.state().join("tokens.json");
-        fs::write(&file, json!(Vec::from_iter((number << 16..).take(64 * BLOCKS))).to_string()).unwrap();
+        fs::write(&file, json!(Vec::from_iter(tokens)).to_string()).unwrap();
         self.cluster.operator(&[args, &["--model", "test", "--tokens", file.to_str().unwrap()]].concat()).unwrap();
     }
 
@@ -107,6 +127,36 @@ fn a_host_that_was_down_drops_what_was_cleared_once_and_nothing_else() {
 }
 
 #[test]
+fn an_old_clear_of_one_node_takes_nothing_from_the_others() {
+    let mut fleet = Fleet::start();
+    let _keeps_the_model_known = fleet.engine(1);
+    fleet.store(2, [1]);
+    fleet.cluster.operator(&["clear", "--node", "node-1", "--yes"]).unwrap();
+    fleet.overflow_clears();
+    fleet.cluster.kill_and_wait("node-2").unwrap();
+    fleet.start_node(2, "open");
+    assert_eq!(fleet.found(2, 1), BLOCKS);
+}
+
+#[test]
+fn a_node_that_has_missed_too_many_clears_loses_its_own_blocks_but_not_the_bucket() {
+    let mut fleet = Fleet::start();
+    fleet.add_bucket(2);
+    let _keeps_the_model_known = fleet.engine(1);
+    fleet.store(2, [1]);
+    fleet.await_metric(2, "weft_node_object_held_blocks", BLOCKS);
+    fleet.cluster.pause("node-2").unwrap();
+    let has_left = |status: &serde_json::Value| (!status["nodes"].to_string().contains("node-2")).then_some(());
+    fleet.cluster.await_status("the node is cut off", has_left).unwrap();
+    fleet.of_prompt(2, &["clear", "--yes"]);
+    fleet.overflow_clears();
+    fleet.cluster.resume("node-2").unwrap();
+    let is_empty = || fleet.metric(2, "weft_node_blocks{tier=\"disk\"}") == 0;
+    await_that("it has dropped its own blocks", || Ok(is_empty().then_some(()))).unwrap();
+    assert_eq!(fleet.metric(2, "weft_node_object_held_blocks"), BLOCKS as u64);
+}
+
+#[test]
 fn a_drive_that_was_not_mounted_drops_what_was_cleared() {
     let mut fleet = Fleet::start();
     // A link to another file system stands for the mount.
@@ -133,15 +183,7 @@ fn a_drive_that_was_not_mounted_drops_what_was_cleared() {
 fn clearing_one_prompt_leaves_the_others_of_its_pack() {
     let mut fleet = Fleet::start();
     let bucket = fleet.cluster.state().join("bucket");
-    let restart = |fleet: &mut Fleet, node: u8| {
-        let file = fleet.cluster.state().join(format!("config/node-{node}.toml"));
-        let config = fs::read_to_string(&file).unwrap();
-        fs::write(file, format!("{config}\n[object]\nurl = \"file://{}\"\nsize = \"1GiB\"\n", bucket.display()))
-            .unwrap();
-        fleet.cluster.kill_and_wait(&format!("node-{node}")).unwrap();
-        fleet.start_node(node, "open");
-    };
-    restart(&mut fleet, 1);
+    fleet.add_bucket(1);
     fleet.store(1, [1, 2]);
     fleet.await_metric(1, "weft_node_object_held_blocks", 2 * BLOCKS);
     let files = || fs::read_dir(&bucket).unwrap().filter_map(|file| fs::read(file.unwrap().path()).ok());
@@ -149,7 +191,7 @@ fn clearing_one_prompt_leaves_the_others_of_its_pack() {
     fleet.of_prompt(1, &["clear", "--yes"]);
 
     fleet.cluster.kill_and_wait("node-1").unwrap();
-    restart(&mut fleet, 2);
+    fleet.add_bucket(2);
     fleet.await_metric(2, "weft_node_object_held_blocks", BLOCKS);
     assert_eq!([fleet.found(2, 1), fleet.found(2, 2)], [0, BLOCKS]);
     let mut first = [0; 64];
