@@ -49,6 +49,8 @@ pub(crate) struct Exchange {
     pub(crate) lengths: Option<Arc<ResponseLengths>>,
     /// Counts it at the endpoint that it was sent to.
     pub(crate) booking: Option<Booking>,
+    /// The model beside whose engines that endpoint is judged.
+    pub(crate) peers: Option<Arc<Model>>,
     /// The endpoint whose answer is awaited, or both endpoints of a pair; empty once an answer begins.
     waits: [Option<Wait>; 2],
     /// What is known of it since it was sent to an endpoint. Boxed, since an idle connection has room for an exchange,
@@ -107,6 +109,7 @@ impl Exchange {
             hides_usage: false,
             lengths: None,
             booking: None,
+            peers: None,
             waits: [None, None],
             sent: None,
             trace: None,
@@ -226,6 +229,10 @@ impl Exchange {
 
     /// Counts the tokens of an answer that has ended or was cut off.
     pub(crate) fn wrote(&mut self, endpoint: &Endpoint, meter: &Meter) {
+        if meter.has_server_error {
+            self.outcome = Outcome::Broken;
+        }
+        self.judge(endpoint);
         let Some(sent) = &self.sent else { return };
         let streamed = sent.ttft.map(|ttft| sent.at.elapsed().saturating_sub(ttft));
         let output_tokens = meter.output_tokens(self.outcome == Outcome::Answered);
@@ -255,6 +262,16 @@ impl Exchange {
         }
         if let Some(sent) = &self.sent {
             sent.wrote(output_tokens);
+        }
+    }
+
+    /// Adds a response that has begun well to the track record of its endpoint.
+    fn judge(&self, endpoint: &Endpoint) {
+        let Some(peers) = self.peers.as_ref().filter(|_| self.booking.is_some()) else { return };
+        match self.outcome {
+            Outcome::Answered => endpoint.record_success(Instant::now()),
+            Outcome::Broken if !self.is_cut_off() => endpoint.record_failure(Instant::now(), peers.engines()),
+            _ => {}
         }
     }
 

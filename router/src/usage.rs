@@ -8,6 +8,7 @@
 //! router does ([`request`]), and takes them out again ([`UsageFilter`]).
 
 mod counts;
+mod error_event;
 mod estimate;
 mod filter;
 pub(crate) mod request;
@@ -36,6 +37,8 @@ pub(crate) struct Meter {
     /// The response's id has yet to be read.
     wants_id: bool,
     pub(crate) id: Option<ResponseKey>,
+    /// An event of the stream has said that the engine has failed.
+    pub(crate) has_server_error: bool,
 }
 
 impl Meter {
@@ -72,6 +75,7 @@ impl Meter {
             }
             if let Some(estimate) = &mut self.estimate {
                 estimate.read(before, value);
+                self.has_server_error |= error_event::is_server_error(before, value);
             }
         }
     }

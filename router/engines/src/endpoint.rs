@@ -30,7 +30,7 @@ use weft_types::{EndpointId, IndexKey};
 pub use self::answers::Answers;
 pub use self::fetch_speed::FetchSpeed;
 use self::health::Health;
-pub use self::health::{BestEligibility, Change, Eligibility, Probe, Sleep, State};
+pub use self::health::{Change, Cutoff, Eligibility, Probe, Sleep, State};
 pub use self::kept::KeptShare;
 pub use self::limits::Limits;
 pub use self::prefill_role::PrefillRole;

@@ -349,6 +349,11 @@ impl Model {
             || self.shares.iter().any(|(model, _)| model.is_served())
     }
 
+    /// The endpoints that serve it, in any state.
+    pub fn engines(&self) -> impl Iterator<Item = &Endpoint> {
+        self.served.iter().map(|served| &*served.endpoint)
+    }
+
     /// This endpoint, if it serves the model.
     pub fn served_by(&self, endpoint: &EndpointId) -> Option<&Served> {
         let found = self.served.binary_search_by(|served| served.endpoint.id.cmp(endpoint));

@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tracing::debug;
-use weft_engines::endpoint::{BestEligibility, Eligibility, Endpoint, PrefillRole};
+use weft_engines::endpoint::{Cutoff, Eligibility, Endpoint, PrefillRole};
 use weft_engines::models::{Model, Served};
 use weft_engines::residency::{Holdings, OnNode, Residency};
 use weft_events::SentPrompt;
@@ -249,13 +249,13 @@ impl Prompt {
         let class =
             |one: &Endpoint| (one.prefill_role, if except(one) { Eligibility::Barred } else { one.eligibility(now) });
         let classes: SmallVec<[_; 8]> = model.served.iter().map(|served| class(&served.endpoint)).collect();
-        let best = BestEligibility::of(classes.iter().copied());
+        let cutoff = Cutoff::of(classes.iter().copied());
         let candidate = |((served, held), (role, eligibility)): ((&Served, &Option<u32>), _)| {
             let held = held.unwrap_or(0);
             Candidate {
                 endpoint: served.endpoint.id.clone(),
                 node: served.node.clone(),
-                usable: best.admits(role, eligibility),
+                usable: cutoff.admits(role, eligibility),
                 last_token: served.endpoint.last_token(),
                 prefills: served.endpoint.prefill_role.computes_for_others(),
                 device_tokens: self.under(served).map_or(held, |under| under.usable_on_device(held)),

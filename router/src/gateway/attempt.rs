@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use tokio::time::sleep;
 use tracing::warn;
-use weft_engines::endpoint::{Endpoint, PrefillRole, Reply, TURN_HEADER};
-use weft_engines::models::{Model, Served};
+use weft_engines::endpoint::{Cutoff, Endpoint, PrefillRole, Reply, TURN_HEADER};
+use weft_engines::models::Model;
 use weft_engines::upstream::{Bodies, EngineRequest, EngineResponse, NoAnswer};
 use weft_prompts::caller::Caller;
 use weft_prompts::prompt::{Prompt, Surface};
@@ -111,7 +111,7 @@ impl Gateway {
             exchange,
             tried,
             begun: 0,
-            full: 0,
+            refused: Vec::new(),
             unreached: 0,
             is_over: false,
             is_suspect: false,
@@ -138,6 +138,10 @@ impl Gateway {
                 Ok(arrived) => tries.failed(&picked, arrived),
                 Err(no_answer) => tries.unanswered(&picked, &no_answer, &request.body),
             }
+        }
+        // A request that several engines have refused or failed is to blame itself.
+        if tries.refused.len() <= 1 && tries.begun <= 1 {
+            tries.blame_engines();
         }
         let nobody = || Err(Refusal::NoEndpoint { model: routing.model.name.clone() });
         tries.fallback.map_or_else(nobody, |fallback| fallback.1)
@@ -167,7 +171,7 @@ struct Tries<'r> {
     /// Engines that may have begun the request.
     begun: usize,
     /// Engines that answered that they are full.
-    full: usize,
+    refused: Vec<Arc<Endpoint>>,
     /// Engines that could not be reached, without those that refused the connection.
     unreached: usize,
     /// Whether no other endpoint may be tried, since this one may still be busy with the request.
@@ -203,7 +207,7 @@ impl<'r> Tries<'r> {
     fn may_go_on(&self) -> bool {
         // The request itself may have crashed the engine, and may crash the next one, too.
         let begun_max = if self.gateway.limits.retry { BEGUN_MAX } else { 1 };
-        !self.is_over && self.begun < begun_max && self.full < FULL_MAX && self.unreached < UNREACHED_MAX
+        !self.is_over && self.begun < begun_max && self.refused.len() < FULL_MAX && self.unreached < UNREACHED_MAX
     }
 
     /// Picks the best endpoint that was not tried yet. After a failure, endpoints that failed other requests come last:
@@ -263,10 +267,21 @@ impl<'r> Tries<'r> {
     /// The endpoint's answer goes to the client.
     fn accept(&self, picked: &Picked<'_>, arrived: EngineResponse) -> Routed {
         picked.served.endpoint.record_answer();
+        self.blame_engines();
         if arrived.status().is_client_error() {
             self.gateway.not_taken(self.routing, picked);
         }
         self.routed(picked, arrived)
+    }
+
+    /// Counts the request against the engines that have refused or failed it.
+    fn blame_engines(&self) {
+        for endpoint in &self.refused {
+            endpoint.blame_for_refusal(Instant::now());
+        }
+        if let Some(endpoint) = &self.erred {
+            endpoint.record_failure(Instant::now(), self.routing.model.engines());
+        }
     }
 
     /// Whether an endpoint may have refused the request for its length, and another has a longer context. Each program
@@ -296,9 +311,9 @@ impl<'r> Tries<'r> {
                 Failure::KeyRefused
             }
             Reply::Full => {
-                self.full += 1;
-                // A full endpoint has not begun the request. It counts only if others were preferred to it: then all
-                // are full, and further tries would add to their load.
+                self.refused.push(Arc::clone(endpoint));
+                // A full endpoint has not begun the request. It counts only if it was known to refuse: then all
+                // may be full, and further tries would add to their load.
                 self.begun += usize::from(picked.was_avoided || !self.gateway.limits.retry);
                 Failure::Error
             }
@@ -379,8 +394,8 @@ impl<'r> Tries<'r> {
 }
 
 impl Gateway {
-    /// An endpoint failed a request. After several in a row it gets no requests for a while, unless it is the last that
-    /// serves one of its models: a single caller or adapter may be to blame for the failures.
+    /// An endpoint failed a request. After several in a row it gets no requests for a while, unless too few others
+    /// serve one of its models: a single caller or adapter may be to blame for the failures.
     fn endpoint_erred(&self, endpoint: &Endpoint, routing: &Routing, reason: &str) {
         let errors = endpoint.record_error();
         let models = self.models.load();
@@ -389,12 +404,13 @@ impl Gateway {
             let role = one.prefill_role;
             (role == PrefillRole::Decodes, role.bootstrap_port().is_some())
         };
-        let is_other = |served: &Served| {
-            let other = &served.endpoint;
-            other.id != endpoint.id && other.serves() && part(other) == part(endpoint)
+        let can_spare_it = |model: &Model| {
+            let alike = || model.engines().filter(|other| part(other) == part(endpoint));
+            let left = alike().filter(|other| other.id != endpoint.id && other.serves());
+            left.count() >= Cutoff::least_in_use(alike().count())
         };
         let mut its_models = models.served().filter(|model| model.served_by(&endpoint.id).is_some());
-        let goes = errors >= Endpoint::ERRORS_MAX && its_models.all(|model| model.served.iter().any(is_other));
+        let goes = errors >= Endpoint::ERRORS_MAX && its_models.all(|model| can_spare_it(model));
         let pause = if goes { endpoint.failed(Instant::now()) } else { None };
         self.log_failure(endpoint, routing, &format!("{reason} ({errors} in a row)"), pause);
     }

@@ -211,8 +211,6 @@ async fn an_endpoint_that_refused_a_prompt_is_not_assumed_to_have_it() {
     next(&mut engines).await.answer(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "full");
     next(&mut engines).await.answer_json("{}");
     let first = endpoint(&answering.await.unwrap());
-    cluster.metric("weft_router_endpoints{state=\"full\"} 1").await;
-    cluster.metric("weft_router_endpoints{state=\"healthy\"} 4").await;
     let answering = cluster.posting(CHAT, &chat(&turn(0), false));
     next(&mut engines).await.answer_json("{}");
     let id = answering.await.unwrap().headers()["x-weft-request-id"].to_str().unwrap().to_owned();

@@ -2,10 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::future::{join_all, select_all};
 use http::StatusCode;
 use serde_json::json;
 
-use crate::cluster::{CHAT, Cluster, chat, endpoint};
+use crate::cluster::{CHAT, Cluster, chat, endpoint, text};
 use crate::engine::Engine;
 use crate::kubernetes::{Api, event, list, slice};
 use crate::prefix::{asked, prompt};
@@ -61,11 +62,54 @@ async fn a_full_engine_is_not_tried_first() {
     let policy = weft_router::Policy::LongestPrefix;
     let cluster = Cluster::of_roster(&[&full, &other], |config| config.policy = policy).await;
     cache_prompt(&cluster, "e0");
-    let responding = cluster.posting(CHAT, &chat(&prompt().0, false));
-    full.asked().await.answer(StatusCode::TOO_MANY_REQUESTS, "application/json", "{}");
-    other.asked().await.answer_json("{}");
-    assert_eq!(endpoint(&responding.await.unwrap()), "e1");
+    for _ in 0..2 {
+        let responding = cluster.posting(CHAT, &chat(&prompt().0, false));
+        full.asked().await.answer(StatusCode::TOO_MANY_REQUESTS, "application/json", "{}");
+        other.asked().await.answer_json("{}");
+        assert_eq!(endpoint(&responding.await.unwrap()), "e1");
+    }
     assert_eq!(responder(&cluster, &mut [&mut full, &mut other]).await, "e1");
+}
+
+#[tokio::test]
+async fn requests_that_every_engine_refuses_move_no_chat() {
+    let mut engines = join_all([(); 5].map(|()| Engine::start())).await;
+    let policy = weft_router::Policy::LongestPrefix;
+    let cluster = Cluster::of_roster(&Vec::from_iter(&engines), |config| config.policy = policy).await;
+    cache_prompt(&cluster, "e0");
+    for _ in 0..4 {
+        let mut responding = cluster.posting(CHAT, &chat(&prompt().0, false));
+        let status = loop {
+            tokio::select! {
+                (asked, ..) = select_all(engines.iter_mut().map(|engine| Box::pin(engine.asked()))) => {
+                    asked.answer(StatusCode::SERVICE_UNAVAILABLE, "application/json", "{}");
+                }
+                response = &mut responding => break response.unwrap().status(),
+            }
+        };
+        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+        assert!(!cluster.admin("/state").await.replace(' ', "").contains(r#""state":"full""#));
+    }
+    assert_eq!(responder(&cluster, &mut Vec::from_iter(&mut engines)).await, "e0");
+}
+
+#[tokio::test]
+async fn an_engine_whose_streams_end_with_errors_is_passed_over() {
+    let mut broken = Engine::start().await;
+    let mut other = Engine::start().await;
+    let policy = weft_router::Policy::LongestPrefix;
+    let cluster = Cluster::of_roster(&[&broken, &other], |config| config.policy = policy).await;
+    cache_prompt(&cluster, "e0");
+    for _ in 0..5 {
+        let responding = cluster.posting(CHAT, &chat(&prompt().0, true));
+        let stream = broken.asked().await.stream("text/event-stream");
+        stream.send("data: {}\n\n").await;
+        stream.send("data: {\"error\": {\"code\": 500}}\n\n").await;
+        drop(stream);
+        text(responding.await.unwrap()).await;
+    }
+    assert_eq!(responder(&cluster, &mut [&mut broken, &mut other]).await, "e1");
+    cluster.metric("weft_router_requests_total{outcome=\"broken\"} 5").await;
 }
 
 #[tokio::test]

@@ -372,7 +372,9 @@ async fn an_engine_that_is_full_is_not_picked_next() {
     let one = Engine::start().await;
     let two = Engine::start().await;
     let cluster = cluster(&[&one, &two]).await;
-    Conversation::sent_to(&cluster, &one).await.answered("429").await;
+    for _ in 0..2 {
+        Conversation::sent_to(&cluster, &one).await.answered("429").await;
+    }
     for _ in 0..8 {
         let mut conversation = Conversation::begin(&cluster).await;
         conversation.ask(&chat("hello", false), None).await;

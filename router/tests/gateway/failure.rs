@@ -567,8 +567,8 @@ async fn a_503_reaches_the_client_only_if_all_engines_are_busy() {
     assert_eq!(endpoint(&answering.await.unwrap()), "e1");
 
     let answering = cluster.posting(CHAT, &chat("hello", false));
-    busy(second.asked().await);
     busy(first.asked().await);
+    busy(second.asked().await);
     let answer = answering.await.unwrap();
     assert_eq!((answer.status(), text(answer).await.as_str()), (StatusCode::SERVICE_UNAVAILABLE, "busy"));
 }

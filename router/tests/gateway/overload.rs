@@ -39,8 +39,8 @@ async fn requests_leave_a_full_engine_which_stays_in_use() {
         full.asked().await.answer(status, "text/plain", "full");
         free.asked().await.answer_json("{}");
         assert_eq!(endpoint(&answering.await.unwrap()), "e1");
-        assert_eq!(state(&cluster, "e0").await, "full");
     }
+    assert_eq!(state(&cluster, "e0").await, "full");
     cluster.metric("weft_router_endpoint_answers_total{endpoint=\"e0\",status=\"full\"} 2").await;
 }
 
@@ -66,6 +66,10 @@ async fn a_full_engine_does_not_attract_requests() {
     let answering = cluster.posting(CHAT, &chat("hello", false));
     let (asked, full, _) = select_all(engines.iter_mut().map(|engine| Box::pin(engine.asked()))).await;
     asked.answer(StatusCode::TOO_MANY_REQUESTS, "text/plain", "full");
+    engines[1 - full].asked().await.answer_json("{}");
+    text(answering.await.unwrap()).await;
+    let answering = cluster.posting(CHAT, &chat("hello", false));
+    engines[full].asked().await.answer(StatusCode::TOO_MANY_REQUESTS, "text/plain", "full");
     let free = &mut engines[1 - full];
     free.asked().await.answer_json("{}");
     text(answering.await.unwrap()).await;
@@ -113,8 +117,8 @@ async fn a_stream_that_begins_with_an_error_is_retried_elsewhere_or_counts_as_re
     assert_eq!(endpoint(&answering.await.unwrap()), "e1");
 
     let answering = cluster.posting(CHAT, &chat("hello", true));
-    second.asked().await.stream("text/event-stream").send(&full).await;
-    let stream = first.asked().await.stream("text/event-stream");
+    first.asked().await.stream("text/event-stream").send(&full).await;
+    let stream = second.asked().await.stream("text/event-stream");
     stream.send(&full).await;
     let answer = answering.await.unwrap();
     assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);

@@ -3,8 +3,9 @@
 //! | result of a request | the request | the endpoint |
 //! |---|---|---|
 //! | **an answer**, even if it is an error of the client's | is done | is healthy |
-//! | **full**: 429 or 503 | goes to others, four in all; of those that were full lately, two | others are preferred for 5 s |
-//! | **failed**: 500, 502 or 504, or the connection broke before the answer began | goes to one more. If that fails, too, the request is to blame | is out if the next probe fails; or for a second, if it failed five requests in a row and others serve all of its models, and twice as long each further time |
+//! | **full**: 429 or 503 | goes to others, four in all; of those that have just refused another, two. If all refuse it, it is to blame | after two in a row, others are preferred for 5 s (`refusals.rs`) |
+//! | **failed**: 500, 502 or 504, or the connection broke before the answer began | goes to one more. If that fails, too, the request is to blame | is out if the next probe fails; or for a second, if it failed five requests in a row and half of the engines of each of its models are left, and twice as long each further time |
+//! | **broken**: the response broke off, or its stream had a server error | is over | others are preferred for 5 s, and twice as long each further time, if far more of its requests break or fail than of theirs (`track_record.rs`) |
 //! | **not reached** | goes to others | is out until it passes a probe |
 //! | **late**: whoever waited for the answer gave up | is over | others are preferred for 5 s, if several requests waited at once, and other endpoints sent something meanwhile while this one sent nothing; twice as long each further time |
 //! | **fell silent** | goes to one more; if it may be to blame, only while others are left (`gateway/suspects.rs`) | is out until it passes a probe |
@@ -20,7 +21,9 @@
 //! `gateway/attempt.rs` has the part about the request, and [`Eligibility`] says what it means that others are preferred.
 
 mod eligibility;
+mod refusals;
 mod state;
+mod track_record;
 
 use std::mem::{replace, take};
 use std::sync::atomic::Ordering;
@@ -30,8 +33,10 @@ use http::StatusCode;
 use tracing::warn;
 
 use self::eligibility::Listing;
-pub use self::eligibility::{BestEligibility, Eligibility};
+pub use self::eligibility::{Cutoff, Eligibility};
+use self::refusals::Refusals;
 pub use self::state::State;
+use self::track_record::TrackRecord;
 use super::silence::Silence;
 use super::{Endpoint, Reply, new_number};
 
@@ -91,7 +96,7 @@ pub(super) struct Health {
     /// Another engine has its address.
     is_replaced: bool,
     listing: Listing,
-    /// Time until which it still counts as full or late, unless the request that tries it ends before.
+    /// Time until which it still counts as full, failing or late, unless the request that tries it ends before.
     trial_until: Option<Instant>,
     /// Whether the endpoint has ever answered a probe with 2xx.
     has_probe_path: bool,
@@ -106,9 +111,8 @@ pub(super) struct Health {
     errors: u32,
     /// Time until which a passed probe does not bring it back.
     not_before: Option<Instant>,
-    /// Time until which others are preferred, since the endpoint was full. Kept until it answers a request after that
-    /// time.
-    full_until: Option<Instant>,
+    refusals: Refusals,
+    track_record: TrackRecord,
     /// Time until which others are preferred, since the endpoint was late. Kept until it sends part of an answer.
     late_until: Option<Instant>,
     /// How often the endpoint was late since it last sent part of an answer.
@@ -154,7 +158,8 @@ impl Endpoint {
     /// Whether the endpoint failed, was full or was late, and has answered no request since.
     pub fn was_unable(&self) -> bool {
         let health = self.health.lock();
-        health.errors > 0 || health.full_until.is_some() || health.late_until.is_some()
+        let Refusals { last, full_until, .. } = health.refusals;
+        health.errors > 0 || last.or(full_until).or(health.late_until).or(health.track_record.failing_until).is_some()
     }
 
     /// Records the status of the endpoint's answer to a request; `None`: there was none. It is counted whoever caused
@@ -164,11 +169,10 @@ impl Endpoint {
         let Some(status) = status else { return };
         let mut health = self.health.lock();
         health.responded(now);
-        // An answer before that time does not count: a full endpoint still answers the requests that it has.
-        health.full_until = health.full_until.filter(|until| now < *until);
-        drop(health);
         if Reply::of(status) == Reply::Full {
-            self.full(now, &format!("it answered {status}"));
+            health.refusals.last = Some(now);
+        } else {
+            health.refusals.end(now);
         }
     }
 
@@ -187,17 +191,6 @@ impl Endpoint {
     /// When the endpoint last sent part of an answer.
     pub fn last_response(&self) -> Option<Instant> {
         self.health.lock().last_response
-    }
-
-    /// Records that the endpoint is full, so that others are preferred for a while.
-    pub fn full(&self, now: Instant, reason: &str) {
-        self.health.lock().full_until = Some(now + Self::AVOIDED_FOR);
-        if self.refusals.is_due() {
-            let within = Self::AVOIDED_FOR;
-            warn!(endpoint = %self.id, url = %self.url,
-                "an endpoint is full: {reason}. Others are preferred for {within:?}. Further cases within a minute are \
-                 only counted in the metrics");
-        }
     }
 
     /// Records that a request was given up before its answer began. The request was sent at `since`, and its answer was
@@ -367,7 +360,9 @@ impl Endpoint {
         }
         // It may have been restarted, and work again. One more error puts it out again.
         health.errors = health.errors.min(Self::ERRORS_MAX - 1);
-        (health.full_until, health.late_until, health.late_times) = (None, None, 0);
+        health.refusals = Refusals::default();
+        health.track_record = TrackRecord::default();
+        (health.late_until, health.late_times) = (None, 0);
         (health.given_up, health.waited) = (None, Duration::ZERO);
         Change::Back
     }
@@ -500,7 +495,11 @@ mod tests {
         let endpoint = endpoint();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        endpoint.replied(start, Some(StatusCode::TOO_MANY_REQUESTS));
+        for _ in 0..2 {
+            assert_eq!(endpoint.state(start), State::Healthy);
+            endpoint.replied(start, Some(StatusCode::TOO_MANY_REQUESTS));
+            endpoint.blame_for_refusal(start);
+        }
         endpoint.replied(at(1), Some(StatusCode::OK));
         assert_eq!((endpoint.state(at(2)), endpoint.eligibility(at(2))), (State::Full, Eligibility::Full));
         assert_eq!((endpoint.state(at(5)), endpoint.eligibility(at(5))), (State::Healthy, Eligibility::Good));

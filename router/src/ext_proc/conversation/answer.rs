@@ -64,6 +64,10 @@ impl<'a> ResponseHandler<'a> {
                 pick.full(Instant::now(), reason);
                 // From here on, nothing that the answer shows is learnt of the picked endpoint.
                 self.exchange.failed(&pick.id, reason);
+            } else if self.ends_as == Outcome::Refused {
+                pick.blame_for_refusal(Instant::now());
+            } else if self.ends_as == Outcome::Failed {
+                pick.record_failure(Instant::now(), self.picked.routing.model.engines());
             }
             self.mask = Mask::of(status, self.salt).filter(|_| self.picked.takes_salt);
         }

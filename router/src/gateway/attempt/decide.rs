@@ -29,7 +29,7 @@ pub(crate) struct Picked<'r> {
     pub(crate) terms: Terms,
     /// The tag that the request has to get; `None`: the engine would not announce it.
     pub(crate) tagged: Option<Tagged>,
-    /// Whether it was only picked because no endpoint was in the best class.
+    /// Whether it was picked although it is not in the best class, or has just refused another request.
     pub(super) was_avoided: bool,
     /// Leading chunks of the prompt that the endpoint was sent before; `None`: the history is not used for it, or has
     /// yet to record this request.
@@ -70,6 +70,7 @@ impl Gateway {
         let near = self.near(routing);
         let dice = rand::random();
         let decision = self.fleet.lock().decide_near(now, &routing.ask(*streamed), &candidates, near, dice)?;
+        exchange.peers = Some(Arc::clone(model));
         exchange.booking = Some(Booking { fleet: Arc::clone(&self.fleet), ticket: decision.ticket });
         if let Some(trace) = exchange.trace.as_ref().filter(|_| exchange.sent.is_none()) {
             trace.decided(now - routing.body_read_at);
@@ -88,7 +89,7 @@ impl Gateway {
         let number = served.endpoint.number();
         served.endpoint.limits.sent(*streamed, decision.considered[decision.picked].in_flight);
         let terms = *decision.terms();
-        let was_avoided = served.endpoint.picked(now) != Eligibility::Good;
+        let was_avoided = served.endpoint.picked(now) != Eligibility::Good || served.endpoint.has_just_refused(now);
         let reasons = Some(Reasons { decision, guessed, at: now });
         Some(Picked { served, number, terms, tagged: routing.tagged(served), was_avoided, sent_before: None, reasons })
     }

@@ -72,6 +72,7 @@ impl Prefill {
     /// Whether the first `unsure` tokens were computed or cached is not known.
     fn done(&self, tokens: u32, unsure: u32) -> HandedOver {
         self.computes.endpoint.record_answer();
+        self.computes.endpoint.record_success(Instant::now());
         self.booking.fleet.lock().first_token_unsure(Instant::now(), self.booking.ticket, unsure);
         let endpoint = self.computes.endpoint.id.clone();
         let seconds = self.begun.elapsed().as_secs_f64();

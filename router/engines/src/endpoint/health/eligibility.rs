@@ -3,6 +3,9 @@
 //!
 //! A request goes to the engines of its model that are the most eligible. No cached prefix and no short queue makes up for
 //! a lower class. Whether an engine's node runs does not count.
+//!
+//! That an engine is full, failing or late is only inferred from requests, which may be the cause themselves. So half of the
+//! engines always stay in use despite that, as with Envoy's panic threshold: the others could not take all the load.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +17,14 @@ use crate::endpoint::{Endpoint, PrefillRole};
 pub enum Eligibility {
     /// Nothing speaks against it.
     Good,
-    /// It has refused a request lately. If it does so again, that takes no time.
+    /// It has refused requests lately. If it does so again, that takes no time.
     Full,
+    /// It fails far more requests than its peers.
+    Failing,
     /// A request may wait there for ever.
     Late,
+    /// It says that its scheduler is paused.
+    Paused,
     /// Its pod is terminating, or fails its readiness probe.
     Unready,
     /// It gets no requests, even if there is no other.
@@ -44,9 +51,13 @@ impl Health {
             Eligibility::Barred
         } else if self.is_unready {
             Eligibility::Unready
-        } else if lasts(self.late_until) || self.sleep == Sleep::SchedulerPaused || self.is_overdue(now) {
+        } else if self.sleep == Sleep::SchedulerPaused {
+            Eligibility::Paused
+        } else if lasts(self.late_until) || self.is_overdue(now) {
             Eligibility::Late
-        } else if lasts(self.full_until) {
+        } else if lasts(self.track_record.failing_until) {
+            Eligibility::Failing
+        } else if lasts(self.refusals.full_until) {
             Eligibility::Full
         } else {
             Eligibility::Good
@@ -61,6 +72,8 @@ impl Health {
 impl Endpoint {
     /// An engine that is still full says so sooner.
     const FULL_TRIAL: Duration = Duration::from_secs(1);
+    /// Most responses end sooner.
+    const FAILING_TRIAL: Duration = Duration::from_secs(10);
     /// An engine that still hangs gets a request this often, if their clients never give up.
     const LATE_TRIAL: Duration = Duration::from_secs(60);
 
@@ -74,14 +87,16 @@ impl Endpoint {
         !self.is_paused() && !self.health.lock().is_barred()
     }
 
-    /// Records that it gets a request, and returns its class until now. The first request after it was full or late is a
+    /// Records that it gets a request, and returns its class until now. The first request after it was passed over is a
     /// trial: others are preferred until that has shown whether it has recovered.
     pub fn picked(&self, now: Instant) -> Eligibility {
         let mut health = self.health.lock();
         let eligibility = health.eligibility(now);
         if eligibility == Eligibility::Good {
-            let trial = health.late_until.map(|_| Self::LATE_TRIAL).or(health.full_until.map(|_| Self::FULL_TRIAL));
-            health.trial_until = trial.map(|trial| now + trial);
+            let late = health.late_until.map(|_| Self::LATE_TRIAL);
+            let failing = health.track_record.failing_until.map(|_| Self::FAILING_TRIAL);
+            let full = health.refusals.full_until.map(|_| Self::FULL_TRIAL);
+            health.trial_until = late.or(failing).or(full).map(|trial| now + trial);
         }
         eligibility
     }
@@ -125,38 +140,49 @@ impl Endpoint {
     }
 }
 
-/// The best class among the engines of a model, for each part that engines play. One part cannot stand in for another.
+/// The worst class that may get a request, for each part that engines play. One part cannot stand in for another.
 #[derive(Clone, Copy, Debug)]
-pub struct BestEligibility {
-    responding: Eligibility,
-    for_others: Eligibility,
-    for_decoders: Eligibility,
-}
+pub struct Cutoff([Eligibility; 3]);
 
-impl BestEligibility {
-    /// The best of these engines.
+impl Cutoff {
+    const RESPONDING: usize = 0;
+    const FOR_OTHERS: usize = 1;
+    const FOR_DECODERS: usize = 2;
+
+    /// That for the engines of a model.
     pub fn of(engines: impl Iterator<Item = (PrefillRole, Eligibility)>) -> Self {
-        let worst = Eligibility::Unready;
-        let mut best = Self { responding: worst, for_others: worst, for_decoders: worst };
+        let mut counts = [[0; Eligibility::Barred as usize + 1]; 3];
         for (role, eligibility) in engines {
-            let part = best.of_part(role);
-            *part = eligibility.min(*part);
+            counts[Self::part(role)][eligibility as usize] += 1;
         }
+        let mut worst = counts.map(|by_class| Self::of_part(&by_class));
         // Engines that respond can do without these.
-        best.for_others = best.for_others.min(best.responding);
-        best
+        worst[Self::FOR_OTHERS] = worst[Self::FOR_OTHERS].min(worst[Self::RESPONDING]);
+        Self(worst)
     }
 
     /// Whether such an engine may get the request.
-    pub fn admits(mut self, role: PrefillRole, eligibility: Eligibility) -> bool {
-        eligibility <= *self.of_part(role)
+    pub fn admits(self, role: PrefillRole, eligibility: Eligibility) -> bool {
+        eligibility <= self.0[Self::part(role)]
     }
 
-    fn of_part(&mut self, role: PrefillRole) -> &mut Eligibility {
+    /// How many of these engines stay in use, whatever their requests have shown.
+    pub fn least_in_use(engines: usize) -> usize {
+        (engines / 2).max(1)
+    }
+
+    fn of_part(by_class: &[usize]) -> Eligibility {
+        use Eligibility::{Failing, Full, Good, Late, Paused, Unready};
+        let up_to = |class: Eligibility| by_class[..=class as usize].iter().sum::<usize>();
+        let least = Self::least_in_use(up_to(Late));
+        [Good, Full, Failing, Late, Paused].into_iter().find(|class| up_to(*class) >= least).unwrap_or(Unready)
+    }
+
+    fn part(role: PrefillRole) -> usize {
         match role {
-            PrefillRole::ForItself | PrefillRole::Decodes => &mut self.responding,
-            PrefillRole::ForOthers => &mut self.for_others,
-            PrefillRole::ForDecoders { .. } => &mut self.for_decoders,
+            PrefillRole::ForItself | PrefillRole::Decodes => Self::RESPONDING,
+            PrefillRole::ForOthers => Self::FOR_OTHERS,
+            PrefillRole::ForDecoders { .. } => Self::FOR_DECODERS,
         }
     }
 }
@@ -165,17 +191,17 @@ impl BestEligibility {
 mod tests {
     use http::StatusCode;
 
-    use super::Eligibility::{Barred, Full, Good, Late, Unready};
+    use super::Eligibility::{Barred, Failing, Full, Good, Late, Paused, Unready};
     use super::*;
 
     fn admitted<const N: usize>(engines: [(PrefillRole, Eligibility); N]) -> [bool; N] {
-        let best = BestEligibility::of(engines.into_iter());
-        engines.map(|(role, eligibility)| best.admits(role, eligibility))
+        let cutoff = Cutoff::of(engines.into_iter());
+        engines.map(|(role, eligibility)| cutoff.admits(role, eligibility))
     }
 
     #[test]
     fn only_the_best_class_of_each_part_is_admitted() {
-        for pair in [Good, Full, Late, Unready, Barred].windows(2) {
+        for pair in [Good, Full, Failing, Late, Paused, Unready, Barred].windows(2) {
             let engines = [pair[1], pair[0], pair[0]].map(|class| (PrefillRole::ForItself, class));
             assert_eq!(admitted(engines), [false, true, true]);
         }
@@ -186,13 +212,22 @@ mod tests {
     }
 
     #[test]
+    fn half_of_the_engines_stay_in_use_unless_they_say_that_they_cannot_serve() {
+        let of = |classes: [_; 4]| admitted(classes.map(|class| (PrefillRole::ForItself, class)));
+        assert_eq!(of([Good, Good, Full, Late]), [true, true, false, false]);
+        assert_eq!(of([Good, Full, Full, Late]), [true, true, true, false]);
+        assert_eq!(of([Good, Late, Late, Late]), [true; 4]);
+        assert_eq!(of([Good, Paused, Unready, Failing]), [true, false, false, false]);
+    }
+
+    #[test]
     fn an_engine_that_was_full_or_late_gets_one_trial_at_a_time() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         for class in [Full, Late] {
             let engine = Endpoint::new("e1".parse().unwrap(), "http://10.0.0.7:8000", None).unwrap();
             if class == Full {
-                engine.replied(at(12), Some(StatusCode::TOO_MANY_REQUESTS));
+                engine.full(at(12), "it says so");
             } else {
                 engine.given_up(at(6), start, Duration::ZERO, Some(at(6)));
                 engine.given_up(at(12), start, Duration::ZERO, Some(at(12)));

@@ -14,7 +14,7 @@ pub enum State {
     Full,
     /// Requests waited for it and were given up, or it answers a probe later than usual: others are preferred.
     Late,
-    /// It fails requests, but still gets them, since no other endpoint serves one of its models.
+    /// It fails far more requests than others, which are preferred; or it fails all, and too few others are left.
     Failing,
     /// Its pod is terminating or not ready: it gets requests only if no other endpoint can.
     Unready,
@@ -74,7 +74,8 @@ impl Endpoint {
             Eligibility::Barred => State::Unheard,
             Eligibility::Unready => State::Unready,
             _ if health.errors >= Self::ERRORS_MAX => State::Failing,
-            Eligibility::Late => State::Late,
+            Eligibility::Failing => State::Failing,
+            Eligibility::Late | Eligibility::Paused => State::Late,
             Eligibility::Full => State::Full,
             Eligibility::Good => State::Healthy,
         }

@@ -81,6 +81,9 @@ impl Gateway {
             let asked = self.upstream.ask(&computes.endpoint, computes.takes_salt, &short).await;
             let arrived = asked.map_err(|no_answer| no_answer.to_string())?;
             let status = arrived.head.status;
+            if Reply::of(status) == Reply::Full {
+                computes.endpoint.blame_for_refusal(Instant::now());
+            }
             match blocks(arrived).await {
                 // If this endpoint refuses the request, so will the one that answers, which tells the client why.
                 None if !status.is_client_error() && Reply::of(status) != Reply::Full => {

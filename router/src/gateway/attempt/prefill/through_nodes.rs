@@ -60,8 +60,9 @@ impl Gateway {
             let answer = prefill.in_time(asked).await?;
             match answer.head.status {
                 status if status.is_success() => sleep(STORED_WITHIN).await,
+                status if Reply::of(status) == Reply::Full => computes.endpoint.blame_for_refusal(Instant::now()),
                 // If this endpoint refuses the request, so will the one that answers, which tells the client why.
-                status if status.is_client_error() || Reply::of(status) == Reply::Full => {}
+                status if status.is_client_error() => {}
                 status => return Err(format!("it answered {status}")),
             }
             Ok(())
