@@ -6,8 +6,8 @@ TRACE ?=
 # `make up ENGINE=vllm` runs real engines instead of simulated ones. MODEL is their model, also for `make rivals`.
 ENGINE ?=
 MODEL ?=
-# Number of seeds of `make sim`, or of `make twins` for each version; or a seed to replay, and the number of its steps: make sim SEED=17 STEPS=40
-SEEDS ?= $(if $(filter twins,$(MAKECMDGOALS)),500,5000)
+# Number of seeds of `make sim`, of `make whole`, or of `make twins` for each version; or a seed to replay, and the number of its steps: make sim SEED=17 STEPS=40
+SEEDS ?= $(if $(filter twins,$(MAKECMDGOALS)),500,$(if $(filter whole,$(MAKECMDGOALS)),20,5000))
 SEED ?=
 STEPS ?=
 # Further arguments of `weft up`, or of deploy/packages/build.py: make up ARGS='--requests 500 --speed 2'
@@ -38,6 +38,7 @@ TEST_TWINS = tests/twins/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 # Runs twins of the classes of each version. Arguments: how many seeds, the first one, and how much later the next version's begin.
 twins_of_classes = first=$(2); for version in $(VLLM); do \
 	SEEDS=$(1) FIRST_SEED=$$first $(TEST_TWINS) test_classes $(abspath $(VERSIONS))/$$version || status=1; first=$$((first + $(3))); done;
+TEST_WHOLE = tests/whole/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
 # Folder for ruff, mypy, cargo-deny, mdBook, lychee and, unless it is installed, nextest.
@@ -94,7 +95,7 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 # Runs a stage of the tests, and prints its time and that of the CPU.
 timed = @bash -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; time ( $(2) )'
 
-.PHONY: twins stage-twins build check rivals report engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
+.PHONY: whole stage-whole twins stage-twins build check rivals report engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
@@ -132,6 +133,7 @@ test: setup fault-tools $(NEXTEST) ## run the tests of all crates, of the packag
 	@# A failure hides no others. Each of the later stages keeps one core busy, and the longest come first.
 	@status=0; \
 	$(MAKE) --no-print-directory stage-crates || status=1; \
+	$(MAKE) --no-print-directory stage-whole || status=1; \
 	echo "Testing the connectors and the chart, two stages at a time. Each shows its output when it ends ..."; \
 	$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync=target \
 		stage-versions stage-models stage-engines stage-twins stage-gpu stage-chart stage-interleavings || status=1; \
@@ -140,6 +142,9 @@ test: setup fault-tools $(NEXTEST) ## run the tests of all crates, of the packag
 
 stage-crates:
 	$(call timed,crates,$(NEXTEST) nextest run --locked --workspace)
+
+stage-whole: versions-tools
+	$(call timed,whole,$(TEST_WHOLE))
 
 stage-interleavings:
 	$(call timed,interleavings,$(CARGO) test --locked -p weft-index --features shuttle --lib interleaved)
@@ -175,6 +180,9 @@ engines: setup wheel ## run tests with real engines on a CPU (installs vLLM, SGL
 models: setup versions-tools ## test identity, verification, healing and families of models with whole engines of vLLM and tiny models (ARGS=test_identity)
 	$(WEFT_FOR_TESTS) --lib
 	$(TEST_MODELS) $(ARGS)
+
+whole: build versions-tools ## test weft as installed: agents on `vllm serve` behind the router, through an operator's weeks (SEEDS=…, or replay SEED=…; WHEEL=another release's)
+	@$(TEST_WHOLE) $(if $(SEED),--first $(SEED),--seeds $(SEEDS)) $(ARGS)
 
 twins: build versions-tools ## compare engines with weft and without under the same random calls and faults: vLLM's classes (SEEDS=…, or replay SEED=…), and whole engines
 	@status=0; $(if $(SEED),$(call twins_of_classes,1,$(SEED),0),$(call twins_of_classes,$(SEEDS),0,$(SEEDS)) \

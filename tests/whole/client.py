@@ -1,0 +1,75 @@
+"""Sends a request as a client of OpenAI's API does, and keeps all that comes back."""
+
+import http.client
+import json
+import time
+import urllib.error
+import urllib.request
+from dataclasses import dataclass, field
+
+PATIENCE = 120
+"""Seconds without a byte after which a request hangs."""
+HANGS = "it hangs"
+
+
+@dataclass
+class Response:
+    request: dict
+    began: float = field(default_factory=time.monotonic)
+    ended: float = 0
+    engine: str = ""
+    error: str = ""
+    text: str = ""
+    tokens: list[int] = field(default_factory=list)
+    logprobs: list[dict[str, float]] = field(default_factory=list)
+    """Of the likeliest tokens at each position."""
+    finish_reason: str | None = None
+    usage: dict = field(default_factory=dict)
+
+    @property
+    def is_whole(self) -> bool:
+        return not self.error and self.finish_reason in {"stop", "length"}
+
+    @property
+    def cached_tokens(self) -> int:
+        return (self.usage.get("prompt_tokens_details") or {}).get("cached_tokens", 0)
+
+    def add(self, part: dict) -> None:
+        self.error += str(part.get("error", ""))
+        self.usage = part.get("usage") or self.usage
+        for choice in part.get("choices", ()):
+            self.text += choice.get("text") or choice.get("delta", choice.get("message", {})).get("content") or ""
+            self.tokens += choice.get("token_ids") or ()
+            self.finish_reason = choice.get("finish_reason") or self.finish_reason
+            logprobs = choice.get("logprobs") or {}
+            self.logprobs += logprobs.get("top_logprobs") or ()
+            self.logprobs += [{one["token"]: one["logprob"] for one in at["top_logprobs"]} for at in logprobs.get("content", ())]
+
+
+def post(url: str, body: dict):
+    request = urllib.request.Request(url, json.dumps(body).encode(), {"content-type": "application/json"})
+    return urllib.request.urlopen(request, timeout=PATIENCE)
+
+
+def call(url: str, **body):
+    with post(url, body) as got:
+        return json.loads(got.read() or "null")
+
+
+def ask(url: str, request: dict) -> Response:
+    response = Response(request)
+    try:
+        with post(f"{url}/v1/{'chat/' * ('messages' in request)}completions", request) as got:
+            response.engine = got.headers.get("x-weft-endpoint", "")
+            for line in got:
+                if (data := line.removeprefix(b"data: ")).startswith(b"{"):
+                    response.add(json.loads(data))
+    except urllib.error.HTTPError as error:
+        response.engine = error.headers.get("x-weft-endpoint", "")
+        response.error = f"{error.code} {error.read().decode()}"
+    except TimeoutError:
+        response.error = HANGS
+    except (OSError, http.client.HTTPException) as error:
+        response.error = repr(error)
+    response.ended = time.monotonic()
+    return response

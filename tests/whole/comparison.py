@@ -1,0 +1,46 @@
+"""Compares each response of a week with that of an engine without weft."""
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+from client import HANGS, Response, ask
+from installation import QUEUED_MAX, Installation
+from week import Week
+
+ROUNDING = 0.01
+"""By so much, a logprob may differ in another batch."""
+
+
+def faults(installation: Installation, week: Week, responses: list[Response]) -> Iterator[str]:
+    differences = {at: [] for at, one in enumerate(responses) if one.tokens or one.is_whole}
+    for version in (1, 0):
+        installation.load_weights(installation.reference, version)
+        due = [at for at in differences if version in week.versions_of(responses[at])]
+        with ThreadPoolExecutor(QUEUED_MAX // 2) as pool:
+            expected = pool.map(lambda at: ask(installation.reference.url, responses[at].request), due)
+            for at, one in zip(due, expected, strict=True):
+                differences[at].append(difference(responses[at], one))
+    for at, got in enumerate(responses):
+        if not got.is_whole and (got.error == HANGS or not any(span.touches(got) for span in week.aborts)):
+            yield f"request {at} at {got.engine or 'the router'}: {got.error or got.finish_reason}"
+        elif at in differences and all(differences[at]):
+            yield f"request {at} at {got.engine}, with {got.cached_tokens} cached tokens: {differences[at][-1]}"
+
+
+def difference(got: Response, expected: Response) -> str:
+    """A response that was cut off has to be a beginning of the whole one."""
+    assert expected.is_whole, expected.error
+    if len(got.logprobs) != len(got.tokens):
+        return f"{len(got.logprobs)} logprobs for {len(got.tokens)} tokens"
+    for at, (ours, theirs) in enumerate(zip(got.logprobs, expected.logprobs, strict=False)):
+        # Two tokens may be about equally likely, also the second and the third.
+        if any(abs(logprob - theirs.get(token, min(theirs.values()))) > ROUNDING for token, logprob in ours.items()):
+            return f"logprobs of token {at}: {ours}, expected {theirs}"
+        if got.tokens[at] != expected.tokens[at]:
+            is_tie = max(theirs.values()) - min(theirs.values()) < 2 * ROUNDING
+            return "" if is_tie else f"tokens {got.tokens}, expected {expected.tokens}"
+    ours, theirs = (
+        (one.text, one.tokens, one.finish_reason, one.usage.get("prompt_tokens"), one.usage.get("completion_tokens"))
+        for one in (got, expected)
+    )
+    return f"{ours}, expected {theirs}" if got.is_whole and ours != theirs else ""
