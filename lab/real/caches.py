@@ -2,17 +2,17 @@
 
 import contextlib
 import json
-import shutil
 import time
 from pathlib import Path
 from typing import ClassVar
 
-from harness.ports import listens
+from harness.ports import listens, page
 from harness.process import Process
+from harness.settings import connector_config
 
 import throttle
-from cluster import Cluster
-from engine import PAGE_TOKENS
+from deployment import Deployment, Router
+from engine import PAGE_TOKENS, url
 from testbed import HOSTS, Testbed
 
 LMCACHE_PORT = 5555
@@ -36,6 +36,8 @@ class OwnCaches:
         self._logs = logs
         self._memory = memory
         self._drive = drive
+        self.router: Router | None = None
+        """Chooses the engine of each request, which names no session."""
 
     def start(self, stack: contextlib.ExitStack) -> None:
         """Start its processes, which `stack` will stop."""
@@ -50,6 +52,10 @@ class OwnCaches:
     def connector(self, host: int) -> dict[str, object] | None:  # noqa: ARG002
         """Return the `--kv-transfer-config` of a host's engine."""
         return None
+
+    def variables(self, host: int) -> dict[str, str]:  # noqa: ARG002
+        """Return the environment of a host's engine."""
+        return self.environment
 
     def hint(self, host: int) -> dict[str, object]:  # noqa: ARG002
         """Return what a router would add to a request whose prefix this host has."""
@@ -69,13 +75,6 @@ class RoundRobin(OwnCaches):
 
     title = "round-robin"
     is_sticky = False
-
-
-class NoPrefixCache(RoundRobin):
-    """Engines that compute every prompt."""
-
-    title = "no prefix cache"
-    options: ClassVar[list[str]] = ["--no-enable-prefix-caching"]
 
 
 class Offloading(OwnCaches):
@@ -189,38 +188,62 @@ class LMCacheOverValkey(LMCache):
         return [*super().pids(), self._valkey.pid]
 
 
-class Weft(OwnCaches):
+class WeftRouter(OwnCaches):
+    """weft's router in front of engines that have nothing of weft."""
+
+    title = "weft's router alone"
+
+    def start(self, stack: contextlib.ExitStack) -> None:  # noqa: D102
+        self.router = Router(self._testbed, self._logs, [f"--engine={url(self._testbed, host)}" for host in HOSTS])
+        stack.callback(self.router.kill)
+
+    def pids(self) -> list[int]:  # noqa: D102
+        return [self.router.pid] if self.router else []
+
+
+class WeftNodes(OwnCaches):
     """A node on each host, and three metadata members. Requests do not pass the router."""
 
-    title = "weft"
+    title = "weft's nodes, sticky"
     uses_memory = True
 
     def start(self, stack: contextlib.ExitStack) -> None:  # noqa: D102
-        shutil.rmtree(self._testbed.state / "cluster", ignore_errors=True)
-        self._cluster = Cluster(self._testbed, self._logs, self._memory, self._drive)
-        stack.callback(self._cluster.stop)
+        self._weft = Deployment(self._testbed, stack, self._logs, self._memory, self._drive)
 
     def save_metrics(self) -> None:  # noqa: D102
-        self._cluster.save_metrics()
+        for host in HOSTS:
+            (self._logs / f"node-{host}.metrics").write_text(page(f"{self._weft.admin(host)}/metrics"))
 
     def hidden_tokens(self) -> int:  # noqa: D102
-        return self._cluster.verified_tokens()
+        return int(self._weft.total("weft_node_verified_tokens_total"))
 
-    def connector(self, host: int) -> dict[str, object]:  # noqa: D102
-        return self._cluster.connector(host, block_tokens=PAGE_TOKENS)
+    def connector(self, host: int) -> dict[str, object]:  # noqa: ARG002, D102
+        return connector_config({"block_tokens": PAGE_TOKENS})
+
+    def variables(self, host: int) -> dict[str, str]:  # noqa: D102
+        return self._weft.place(host)
 
     def pids(self) -> list[int]:  # noqa: D102
-        return [pid for name, pid in self._cluster.pids().items() if not name.startswith("router")]
+        return [one.pid for one in (*self._weft.members.values(), *self._weft.nodes.values(), self.router) if one]
 
     def throttle(self, stack: contextlib.ExitStack, prefill_bytes_per_second: float) -> None:  # noqa: D102
         super().throttle(stack, prefill_bytes_per_second)
         for host in HOSTS if self._drive else ():
-            node, block_bytes = self._cluster.pids()[f"node-{host}"], PAGE_TOKENS * self._testbed.token_bytes
+            node, block_bytes = self._weft.nodes[host].pid, PAGE_TOKENS * self._testbed.token_bytes
             stack.callback(throttle.drive(node, block_bytes, prefill_bytes_per_second, self._logs).stop)
 
 
+class Weft(WeftNodes):
+    """The whole product: those, behind the router."""
+
+    title = "weft"
+
+    def start(self, stack: contextlib.ExitStack) -> None:  # noqa: D102
+        super().start(stack)
+        self.router = self._weft.router
+
+
 ARMS: dict[str, type[OwnCaches]] = {
-    "none": NoPrefixCache,
     "round-robin": RoundRobin,
     "sticky": OwnCaches,
     "offloading": Offloading,
@@ -228,5 +251,7 @@ ARMS: dict[str, type[OwnCaches]] = {
     "lmcache": LMCache,
     "lazy": LazyLMCache,
     "valkey": LMCacheOverValkey,
+    "router": WeftRouter,
+    "nodes": WeftNodes,
     "weft": Weft,
 }

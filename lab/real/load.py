@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from tqdm import tqdm
 
+from deployment import Router
 from engine import Engine
 from traffic import Request, Turn
 
@@ -25,11 +26,11 @@ class Response:
     ttft_seconds: float
 
 
-def complete(engine: Engine, turn: Turn, extra: Mapping[str, object]) -> Response:
+def complete(server: Engine | Router, turn: Turn, extra: Mapping[str, object]) -> Response:
     """Send one request. Ends the script if it fails."""
     body = {"prompt": turn.prompt, "max_tokens": turn.output_tokens, "temperature": 0, "ignore_eos": True, **extra}
     data = json.dumps(body | {"stream": True, "return_token_ids": True}).encode()
-    request = urllib.request.Request(f"{engine.url}/v1/completions", data, {"content-type": "application/json"})
+    request = urllib.request.Request(f"{server.url}/v1/completions", data, {"content-type": "application/json"})
     began, ttft, tokens = time.monotonic(), 0.0, []
     try:
         with urllib.request.urlopen(request, timeout=REQUEST_SECONDS) as stream:
@@ -38,7 +39,7 @@ def complete(engine: Engine, turn: Turn, extra: Mapping[str, object]) -> Respons
                     ttft = ttft or time.monotonic() - began
                     tokens += json.loads(line.removeprefix(b"data: "))["choices"][0]["token_ids"]
     except (OSError, KeyError) as error:
-        sys.exit(f"a request to {engine.name} has failed ({error!r}): see {engine.log}")
+        sys.exit(f"a request to {server.name} has failed ({error!r}): see {server.log}")
     return Response(tokens, ttft)
 
 

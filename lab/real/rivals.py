@@ -32,6 +32,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--only", nargs="*", choices=ARMS, help="measure only these, and keep the others' last results")
     parser.add_argument("--situations", nargs="+", choices=SITUATIONS, help="default: all; for a trained model on a CPU, equal")
     parser.add_argument("--unthrottled", action="store_true", help="do not slow links and drives down to the pace of a CPU")
+    parser.add_argument("--runs", type=int, default=1, choices=range(1, 10), metavar="1-9", help="of each replay (default: 1)")
     return parser.parse_args()
 
 
@@ -54,19 +55,25 @@ def folder_of(trial: Trial, situation: Situation, arm: str) -> Path:
     sizes = situation if ARMS[arm].uses_memory else replace(situation, memory=0, drive=0)
     inputs = hashlib.sha256(repr((trial.testbed.model, trial.workload, trial.turns, trial.is_throttled)).encode())
     name = f"{arm}-{sizes.device}-{sizes.memory}-{sizes.drive}{'-disturbed' * sizes.is_disturbed}"
+    name += "-unequal" * sizes.is_unequal + "-growing" * sizes.is_growing
     return trial.testbed.state / inputs.hexdigest()[:8] / name
+
+
+def results_in(folder: Path) -> list[Path]:
+    """Return the file of each run of a replay."""
+    return sorted(folder.glob("result-*.json"))
 
 
 def compare(trial: Trial, situation: Situation) -> results.Comparison:
     """Collect the last results of a situation."""
-    prompts = [turn.prompt for _, turn in trial.turns]
+    prompts = [turn.prompt for _, turn in trial.turns_in(situation)]
     pool_tokens = len(HOSTS) * trial.workload.device_tokens * (situation.device + situation.memory)
-    files = {ARMS[arm].title: folder_of(trial, situation, arm) / "result.json" for arm in ARMS if arm in situation.arms}
+    files = {ARMS[arm].title: results_in(folder_of(trial, situation, arm)) for arm in ARMS if arm in situation.arms}
     return results.Comparison(
         situation.title,
         sum(map(len, prompts)),
         ideal.computed_tokens(prompts, math.inf if situation.drive else pool_tokens, PAGE_TOKENS),
-        {title: Measurement(**json.loads(file.read_text())) for title, file in files.items() if file.exists()},
+        {title: [Measurement(**json.loads(file.read_text())) for file in runs] for title, runs in files.items() if runs},
     )
 
 
@@ -76,10 +83,15 @@ def main() -> None:
     trial = prepare(args)
     names = args.situations or (["equal"] if trial.workload is workloads.SAMPLE else SITUATIONS)
     wanted = [(SITUATIONS[name], arm) for name in names for arm in SITUATIONS[name].arms if args.only is None or arm in args.only]
-    runs = {folder_of(trial, situation, arm): (situation, ARMS[arm]) for situation, arm in wanted}
-    for number, (folder, (situation, arm)) in enumerate(runs.items(), 1):
-        step(f"{number} of {len(runs)}: {arm.title}; {situation.title} (logs: {folder})")
-        (folder / "result.json").write_text(json.dumps(asdict(trial.run(situation, arm, folder))))
+    replays = {folder_of(trial, situation, arm): (situation, ARMS[arm]) for situation, arm in wanted}
+    # The caches take turns, so that a change of the machine's speed affects all.
+    for number, (run, folder) in enumerate(itertools.product(range(args.runs), replays), 1):
+        situation, arm = replays[folder]
+        step(f"{number} of {args.runs * len(replays)}: {arm.title}; {situation.title} (logs: {folder})")
+        measurement = trial.run(situation, arm, folder)
+        for outdated in results_in(folder)[run:]:
+            outdated.unlink()
+        (folder / f"result-{run}.json").write_text(json.dumps(asdict(measurement)))
 
     comparisons = [one for situation in SITUATIONS.values() if (one := compare(trial, situation)).by_arm]
     table, state = results.table(comparisons), trial.testbed.state

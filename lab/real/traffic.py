@@ -5,7 +5,7 @@ import itertools
 import math
 import random
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 TOKEN_IDS = range(3, 300)
 """In every vocabulary."""
@@ -85,16 +85,33 @@ def interleave(sessions: Iterator[Iterator[Turn]], agents: int, context_tokens: 
         schedule(now, itertools.chain([(number, session)], numbered))
 
 
-def route(turns: Sequence[tuple[int, Turn]], hosts: Sequence[int], *, is_sticky: bool, moves: float) -> list[Request]:
-    """Give the turns to the hosts in turn; if sticky, the sessions. With the chance `moves`, a turn takes its session along."""
+def unequal(turns: Sequence[tuple[int, Turn]], shrink: int) -> list[tuple[int, Turn]]:
+    """Make short chats of a random half of the sessions: after the system prompt, they have an eighth of their tokens."""
+    system = SYSTEM_TOKENS // shrink
+
+    def shortened(turn: Turn) -> Turn:
+        return replace(turn, prompt=turn.prompt[: system + max(0, len(turn.prompt) - system) // 8])
+
+    return [(number, shortened(turn) if random.Random(f"chat {number}").getrandbits(1) else turn) for number, turn in turns]
+
+
+def route(
+    turns: Sequence[tuple[int, Turn]], hosts: Sequence[int], *, is_sticky: bool, moves: float, alone: int = 0
+) -> list[Request]:
+    """Give the turns to the hosts in turn; if sticky, the sessions. With the chance `moves`, a turn takes its session along.
+
+    For the first `alone` turns, there is only the first host.
+    """
     chance, rotation = random.Random(0), itertools.cycle(hosts)
     homes: dict[int, int] = {}
-    requests = []
+    requests: list[Request] = []
     for session, turn in turns:
         last = homes.get(session)
         host = last if is_sticky and last is not None else next(rotation)
         if last is not None and chance.random() < moves:
             host = chance.choice([other for other in hosts if other != last])
+        if len(requests) < alone:
+            host = hosts[0]
         homes[session] = host
         requests.append(Request(session, turn, host, host if last is None else last))
     return requests

@@ -37,26 +37,39 @@ class Trial:
     turns: Sequence[tuple[int, Turn]]
     is_throttled: bool
 
+    def turns_in(self, situation: Situation) -> Sequence[tuple[int, Turn]]:
+        """Return the turns of a situation."""
+        return traffic.unequal(self.turns, self.workload.shrink) if situation.is_unequal else self.turns
+
     def run(self, situation: Situation, arm: type[OwnCaches], logs: Path) -> Measurement:
         """Start everything, replay the turns, and stop it again."""
         device_bytes = self.workload.device_tokens * self.testbed.token_bytes
-        cache = arm(self.testbed, logs, situation.memory * device_bytes, situation.drive * device_bytes)
-        requests = traffic.route(self.turns, HOSTS, is_sticky=arm.is_sticky, moves=MOVES * situation.is_disturbed)
+        cache = arm(self.testbed, logs, int(situation.memory * device_bytes), situation.drive * device_bytes)
+        half = len(self.turns) // 2
+        moves, alone = MOVES * situation.is_disturbed, half * situation.is_growing
+        requests = traffic.route(self.turns_in(situation), HOSTS, is_sticky=arm.is_sticky, moves=moves, alone=alone)
         measurement = Measurement(0, 0, [], [])
+        engines: dict[int, Engine] = {}
+
+        def start_engines(hosts: Sequence[int]) -> float:
+            for host in hosts:
+                options = [*self._options(situation), *arm.options]
+                engines[host] = Engine(self.testbed, host, logs, cache.connector(host), options, cache.variables(host))
+                stack.callback(engines[host].stop)
+            for host in hosts:
+                engines[host].wait_until_ready()
+            if cache.router:
+                cache.router.await_engines(len(engines))
+            return max(self._warm_up(engines[host]) for host in hosts)
+
         with contextlib.ExitStack() as stack:
             cache.start(stack)
-            engines = {}
-            for host in HOSTS:
-                options = [*self._options(situation), *arm.options]
-                engines[host] = Engine(self.testbed, host, logs, cache.connector(host), options, arm.environment)
-                stack.callback(engines[host].stop)
-            for engine in engines.values():
-                engine.wait_until_ready()
-            tokens_per_second = max(map(self._warm_up, engines.values()))
+            tokens_per_second = start_engines(HOSTS[:1] if situation.is_growing else HOSTS)
             if self.is_throttled:
                 cache.throttle(stack, tokens_per_second * self.testbed.token_bytes)
-            half = len(requests) // 2
             self._replay(requests[:half], engines, cache, measurement)
+            if situation.is_growing:
+                start_engines(HOSTS[1:])
             if situation.is_disturbed:
                 engines[HOSTS[-1]].stop()
                 engines[HOSTS[-1]].start()
@@ -83,7 +96,7 @@ class Trial:
     def _replay(self, requests: Sequence[Request], engines: dict[int, Engine], cache: OwnCaches, into: Measurement) -> None:
         def send(request: Request) -> load.Response:
             hint = cache.hint(request.last_host) if request.host != request.last_host else {}
-            return load.complete(engines[request.host], request.turn, hint)
+            return load.complete(cache.router or engines[request.host], request.turn, {"model": self.testbed.model, **hint})
 
         def computed_tokens() -> int:
             return sum(engine.prompt_tokens()["local_compute"] for engine in engines.values()) + cache.hidden_tokens()

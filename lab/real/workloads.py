@@ -39,19 +39,27 @@ class Situation:
     title: str
     arms: tuple[str, ...]
     device: int = 1
-    memory: int = 1
+    memory: float = 1
     drive: int = 0
     is_disturbed: bool = False
+    is_unequal: bool = False
+    """Half of the sessions are short chats."""
+    is_growing: bool = False
+    """The second engine is added halfway."""
 
 
 AT_REST = ("sticky", "offloading", "lmcache", "weft")
-DISTURBED = ("sticky", "peers", "lmcache", "valkey", "weft")
+ROUTED = ("sticky", "router", "nodes", "weft")
+DISTURBED = ("sticky", "peers", "lmcache", "valkey", "nodes")
 SITUATIONS = {
     "fits": Situation("all fits the devices", AT_REST, device=8, memory=8),
-    "equal": Situation("memory equals the devices", ("none", "round-robin", *AT_REST, "lazy")),
+    "equal": Situation("memory equals the devices", ("round-robin", "offloading", "lmcache", "lazy", *ROUTED)),
+    "larger": Situation("memory is 2.5 times the devices", ("offloading", "lmcache", "lazy", *ROUTED), memory=2.5),
     "eight": Situation("memory is eight times the devices", AT_REST, memory=8),
-    "fits-disturbed": Situation("all fits, disturbed", ("sticky", "weft"), device=8, memory=8, is_disturbed=True),
+    "unequal": Situation("equal, agents and short chats", ROUTED, is_unequal=True),
+    "growing": Situation("equal, an engine is added", ROUTED, is_growing=True),
+    "fits-disturbed": Situation("all fits, disturbed", ("sticky", "nodes"), device=8, memory=8, is_disturbed=True),
     "equal-disturbed": Situation("equal, disturbed", (*DISTURBED, "lazy"), is_disturbed=True),
     "eight-disturbed": Situation("eight times, disturbed", DISTURBED, memory=8, is_disturbed=True),
-    "drive": Situation("equal with an ample drive, disturbed", ("sticky", "weft"), drive=32, is_disturbed=True),
+    "drive": Situation("equal with an ample drive, disturbed", ("sticky", "nodes"), drive=32, is_disturbed=True),
 }
