@@ -315,8 +315,9 @@ impl Fetcher {
         };
         // After hinted peers, the directory may still name others that have the missing blocks.
         if hinted.is_empty() {
-            for at in &claimed {
-                asked[*at].peers = true;
+            // A drive may have delivered some just before they were claimed, which must not count as a peer's.
+            for at in absent(arena, rest, |at| claimed.binary_search(&at).is_ok()) {
+                asked[at].peers = true;
             }
         }
         // There may be gaps between the claimed blocks. The directory is asked for the whole span.
