@@ -252,7 +252,7 @@ impl Exchange {
         if let Some((lengths, response)) = self.lengths.as_ref().zip(meter.id).filter(|_| prompt_tokens > 0) {
             lengths.set(response, prompt_tokens.saturating_add(output_tokens));
         }
-        self.teach(output_tokens);
+        self.teach(meter.paced_tokens(self.outcome == Outcome::Answered));
         if self.outcome == Outcome::Answered {
             if let Some(usage) = usage {
                 self.used(endpoint, usage);
@@ -280,7 +280,7 @@ impl Exchange {
         /// The first pieces may have come at once, and show no pace.
         const PIECES_MIN: u32 = 3;
         self.pieces = self.pieces.saturating_add(1);
-        let tokens = meter.output_tokens(false).unwrap_or(0);
+        let tokens = meter.paced_tokens(false);
         let is_first = self.reported_tokens == 0 && tokens >= Fleet::COUNTED_FIRST;
         let is_next = tokens / Fleet::COUNTED_EVERY > self.reported_tokens / Fleet::COUNTED_EVERY;
         if self.pieces < PIECES_MIN || !(is_first || is_next) {

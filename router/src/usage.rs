@@ -30,6 +30,8 @@ pub(crate) struct Meter {
     counts: Counts,
     /// `None`: the response is no stream of events.
     estimate: Option<OutputEstimate>,
+    /// Estimated tokens of the piece with the most, and of the next largest.
+    largest_pieces: [u32; 2],
     /// What follows the last comma or brace: a count may begin in it.
     unfinished: Vec<u8>,
     /// Name of the tool that the response calls, or of the last one.
@@ -64,6 +66,7 @@ impl Meter {
             self.tool = Some(name.into());
         }
         let whole = self.whole_members(piece);
+        let earlier_tokens = self.estimated_tokens();
         if let Some(estimate) = &mut self.estimate {
             estimate.resume(piece);
         }
@@ -78,6 +81,13 @@ impl Meter {
                 self.has_server_error |= error_event::is_server_error(before, value);
             }
         }
+        let tokens = self.estimated_tokens().saturating_sub(earlier_tokens);
+        let [most, next] = self.largest_pieces;
+        self.largest_pieces = [most.max(tokens), next.max(most.min(tokens))];
+    }
+
+    fn estimated_tokens(&self) -> u32 {
+        self.estimate.as_ref().map_or(0, OutputEstimate::tokens)
     }
 
     /// Reads the member that ends in this piece, and keeps the one that begins in it. Returns the bytes between them.
@@ -123,6 +133,16 @@ impl Meter {
         match self.counts.output_tokens() {
             Some(tokens) if is_complete && tokens > 0 => Some(tokens),
             counted => counted.max(self.estimate.as_ref().map(OutputEstimate::tokens)),
+        }
+    }
+
+    /// As [`Meter::output_tokens`], to learn an engine's pace from. The largest piece counts like the next largest: it may
+    /// be the prompt, which engines repeat with `echo`, and vLLM 0.32 also if that ends within a character.
+    pub(crate) fn paced_tokens(&self, is_complete: bool) -> u32 {
+        let [most, next] = self.largest_pieces;
+        match self.counts.output_tokens() {
+            Some(tokens) if is_complete && tokens > 0 => tokens,
+            counted => self.estimated_tokens().saturating_sub(most - next).max(counted.unwrap_or(0)),
         }
     }
 
@@ -235,6 +255,15 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_prompt_that_a_stream_echoes_shows_no_pace() {
+        let mut meter = Meter::new(true);
+        for words in [2, 1000, 2, 2, 2] {
+            meter.push(format!("data: {{\"text\":\"{}\"}}\n\n", " word".repeat(words)).as_bytes());
+        }
+        assert_eq!(meter.paced_tokens(false), 10);
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl Fleet {
         if considered.len() < 2 {
             return None;
         }
-        let picked = self.pick(considered, None, 0)?;
+        let picked = self.pick(&scored, None, 0)?;
         let everywhere = prefixes.iter().map(|prefix| prefix.shared_tokens).min()?;
         let has_room = !self.are_full(now, considered, waited.own);
         let hold = Hold { shared_tokens: everywhere.saturating_add(ask.tokens / 2), has_room };

@@ -22,6 +22,7 @@ mod held;
 pub(crate) mod lengths;
 mod limits;
 pub(crate) mod links;
+mod median;
 pub(crate) mod other_routers;
 pub(crate) mod places;
 pub(crate) mod popular;
@@ -72,6 +73,8 @@ pub struct EngineEstimate {
     pub tpot_seconds_per_context_token: f64,
     /// Cost of copying a token to its node, relative to computing it: it grows as recent copies fill the node's tiers.
     pub copy_pressure: f64,
+    /// Median difference between the predicted TTFT of its latest requests and the real one, in seconds.
+    pub ttft_error_seconds: f64,
 }
 
 impl EngineEstimate {

@@ -291,7 +291,7 @@ async fn the_index_counts_again_once_an_engine_tokenises_a_prompt_like_the_route
 
 #[tokio::test]
 async fn an_engine_that_keeps_evicting_a_prompt_is_replaced_by_one_whose_node_has_it() {
-    expect_replaced(true, 24).await;
+    expect_replaced(true, 1).await;
 }
 
 /// One lookup in eight still assumes that some of the prompt is there. The probability that 64 such requests in a row
@@ -323,7 +323,7 @@ async fn expect_replaced(other_node_has_it: bool, after: usize) {
         text(answering.await.unwrap()).await;
         picks.push(by);
     }
-    assert_eq!(picks[1], picks[0], "no answer has shown yet that the prompt is not cached");
+    assert!(other_node_has_it || picks[1] == picks[0], "no answer has shown yet that the prompt is not cached");
     assert!(picks[after..].iter().all(|by| *by != picks[0]), "{picks:?}");
 }
 

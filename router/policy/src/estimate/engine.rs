@@ -13,6 +13,7 @@ use super::copies::Copies;
 use super::ewma::DecayingSum;
 use super::held::Held;
 use super::limits::Limits;
+use super::median::Median;
 use super::prefixes::Prefixes;
 use super::running::Running;
 use super::seen::Seen;
@@ -39,6 +40,7 @@ pub(crate) struct EngineState {
     others: Load,
     work: Work,
     speeds: Speeds,
+    ttft_error: Median<15>,
     limits: Limits,
     cache: CacheGuess,
     copies: Copies,
@@ -92,6 +94,7 @@ impl EngineState {
             others: Load::default(),
             work: Work::new(now),
             speeds: Speeds::new(priors),
+            ttft_error: Median::default(),
             limits: Limits::default(),
             cache: CacheGuess::default(),
             copies: Copies::default(),
@@ -176,6 +179,7 @@ impl EngineState {
             tpot_seconds,
             tpot_seconds_per_context_token: self.speeds.step.per_context_token,
             copy_pressure: self.copies.weight(now, candidate.map_or(0, |candidate| candidate.tier_tokens)),
+            ttft_error_seconds: self.ttft_error.get(),
         }
     }
 

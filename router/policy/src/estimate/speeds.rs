@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::booking::Booking;
+use super::median::Median;
 use super::rate::{Rate, Rates};
-use super::step::{Step, StepRegression};
+use super::step::{Observation, Step, StepRegression};
 use crate::Priors;
 
 /// The way to an engine's scheduler and back may take so long, however fast its steps are: through the network, and a
@@ -16,6 +17,7 @@ pub(crate) const LATENCY_SECONDS: f64 = 0.1;
 pub(super) struct Speeds {
     pub(super) measured: Rates,
     pub(super) regression: StepRegression,
+    usual_step: Median<7>,
     /// Its step and its prefill rate, as of the last comparison.
     pub(super) step: Step,
     pub(super) prefill: Rate,
@@ -60,7 +62,13 @@ impl CommonSpeeds {
 impl Speeds {
     pub(super) fn new(priors: &Priors) -> Self {
         let measured = Rates::new(priors);
-        Self { measured, regression: StepRegression::default(), step: priors.step(), prefill: measured.prefill }
+        Self {
+            measured,
+            regression: StepRegression::default(),
+            usual_step: Median::default(),
+            step: priors.step(),
+            prefill: measured.prefill,
+        }
     }
 
     pub(super) fn fade(&mut self, elapsed: Duration, priors: &Priors) {
@@ -74,6 +82,18 @@ impl Speeds {
         self.step = common.step.times(slowness);
         // A GPU whose steps are slower computes prompts more slowly, too, unless its first tokens show otherwise.
         self.prefill = self.measured.prefill.among(common.prefill_tokens_per_second / slowness, prior(priors));
+    }
+
+    /// Learns the duration of steps. Tokens that a busy server or a proxy has held up arrive in a burst, which says nothing
+    /// about them. If the engine has really become that much faster, most responses will show it.
+    pub(super) fn learn_step(&mut self, observation: Observation) {
+        /// Steps without prompts may be so many times shorter than the usual ones.
+        const SPEEDUP_MAX: f64 = 3.0;
+        self.usual_step.add(observation.step_seconds());
+        let credible_seconds = self.usual_step.get() / SPEEDUP_MAX;
+        if observation.step_seconds() >= credible_seconds {
+            self.regression.observe(observation, credible_seconds);
+        }
     }
 
     /// Learns the prefill rate. Nothing changes if the time is consistent with the current one. `tpot_seconds`: the

@@ -47,6 +47,12 @@ pub(crate) struct Observation {
     pub(crate) work: f64,
 }
 
+impl Observation {
+    pub(crate) fn step_seconds(&self) -> f64 {
+        (self.seconds / f64::from(self.steps.max(1))).max(1e-6)
+    }
+}
+
 /// Weighted sums over the observations at one engine, for each step. Observations count by their relative errors, so that
 /// slow ones count little: the engine may have computed prompts meanwhile that this router does not know of.
 #[derive(Clone, Copy, Debug, Default)]
@@ -72,11 +78,17 @@ impl StepRegression {
         self.observations > 0.5
     }
 
-    pub(crate) fn observe(&mut self, Observation { steps, seconds, context_tokens: context, work }: Observation) {
-        let steps = f64::from(steps.max(1));
-        let seconds = (seconds / steps).max(1e-6);
-        let work = work.max(0.0) / steps;
+    /// Adds an observation. If the earlier ones have shorter steps than `credible_seconds`, they lose their weight: an
+    /// engine's first response may have been a burst.
+    pub(crate) fn observe(&mut self, observation: Observation, credible_seconds: f64) {
+        let context = observation.context_tokens;
+        let seconds = observation.step_seconds();
+        let work = observation.work.max(0.0) / f64::from(observation.steps.max(1));
         let weight = seconds.powi(-2);
+        let excess = self.weight / self.observations * credible_seconds.powi(2);
+        if excess > 1.0 {
+            *self = Self { observations: self.observations / excess, ..Self::default().plus(excess.powi(-2), self) };
+        }
         let new = Self {
             observations: 1.0,
             weight,
@@ -178,7 +190,7 @@ mod tests {
         let mut regression = StepRegression::default();
         for (context_tokens, work) in loads {
             let seconds = slower * (TRUE.seconds(context_tokens) + TRUE.per_prefill_token * work);
-            regression.observe(Observation { steps: 1, seconds, context_tokens, work });
+            regression.observe(Observation { steps: 1, seconds, context_tokens, work }, 0.0);
         }
         regression
     }

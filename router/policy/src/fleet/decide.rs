@@ -38,7 +38,7 @@ impl Fleet {
         dice: u64,
     ) -> Option<Decision> {
         let scored = self.score(now, ask, answering(candidates), near);
-        let picked = self.pick(&scored.considered, near, dice)?;
+        let picked = self.pick(&scored, near, dice)?;
         self.count_recompute(now, ask, &scored, picked);
         self.popular.add(now, &ask.beginning, scored.context.prefix_tokens);
         Some(self.book(now, ask, scored, picked))
@@ -95,13 +95,17 @@ impl Fleet {
             engine.compare(candidate, &common, &self.priors);
             let estimate = engine.estimate(now, Some(candidate), ask.tokens, &common);
             let own = engine.find(ask, candidate, &common);
-            let device_tokens =
-                own.overlap.device_tokens.max(self.coming.tokens(now, &candidate.endpoint, &ask.beginning));
             let at = holders.iter().position(|known| known.are(candidate.nodes)).unwrap_or_else(|| {
                 holders.push(Holders::new(candidate.nodes, |node| self.links.sends_in(now, node)));
                 holders.len() - 1
             });
-            let (overlap, peer) = holders[at].overlap(candidate.node.as_ref(), device_tokens);
+            let (mut overlap, peer) = holders[at].overlap(candidate.node.as_ref(), own.overlap.device_tokens);
+            // A chat that another node has more of has moved there. Its former node lists what is left of it.
+            if !candidate.reported && overlap.peer_tokens > overlap.local_tokens {
+                overlap.device_tokens = overlap.device_tokens.min(overlap.local_tokens.max(own.shared_tokens));
+            }
+            let coming = self.coming.tokens(now, &candidate.endpoint, &ask.beginning);
+            overlap.device_tokens = overlap.device_tokens.max(coming);
             let link = peer.as_ref().zip(candidate.node.as_ref());
             let link_seconds = link.map_or(0.0, |(from, to)| self.links.free_in(now, from, to));
             prefixes.push(PrefixMatch { overlap, link_seconds, ..own });

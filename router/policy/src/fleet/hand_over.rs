@@ -32,7 +32,7 @@ impl Fleet {
             candidates.iter().zip(kinds).filter(move |(one, _)| one.usable && one.prefills == prefills)
         };
         let mut answering = self.score(now, ask, usable(false).map(|(one, _)| one), near);
-        let at = self.pick(&answering.considered, near, dice)?;
+        let at = self.pick(&answering, near, dice)?;
         let (_, Some(kind)) = usable(false).nth(at)? else { return None };
         let answers = answering.considered.swap_remove(at);
         let tokens = answers.terms.computed_tokens;
@@ -41,7 +41,7 @@ impl Fleet {
         }
         let computing = usable(true).filter(|(_, other)| **other == Some(*kind)).map(|(one, _)| one);
         let scored = self.score(now, ask, computing, None);
-        let picked = self.pick(&scored.considered, None, dice)?;
+        let picked = self.pick(&scored, None, dice)?;
         let is_near = scored.candidates[picked].node == answering.candidates[at].node;
         // Blocks are fetched while the prompt is still being computed.
         let fetch_seconds = if is_near { 0.0 } else { f64::from(tokens) / answers.estimate.peer_tokens_per_second };

@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 use weft_types::EndpointId;
 
 use super::Fleet;
+use super::decide::Scored;
 use crate::estimate::engine::EngineState;
 use crate::{Considered, Policy};
 
@@ -12,8 +13,12 @@ impl Fleet {
     /// know of each other must not all pick the same endpoint.
     const TIE_SECONDS: f64 = 1e-3;
 
+    /// A gain counts if it is so many times the median errors of the two predictions: two standard deviations.
+    const ERRORS: f64 = 3.0;
+
     /// Index of the best endpoint by the fleet's policy. If several are equally good, `dice` decides.
-    pub(crate) fn pick(&self, considered: &[Considered], near: Option<&EndpointId>, dice: u64) -> Option<usize> {
+    pub(crate) fn pick(&self, scored: &Scored<'_, '_>, near: Option<&EndpointId>, dice: u64) -> Option<usize> {
+        let considered = &scored.considered;
         let cost = |one: &Considered| one.terms.cost_seconds;
         let in_flight = |one: &Considered| f64::from(one.in_flight);
         let last = |name: &EndpointId| self.engines.get(name).and_then(EngineState::last_ticket);
@@ -37,7 +42,28 @@ impl Fleet {
             }
         };
         let count = u64::try_from(best.indices.len()).ok().filter(|count| *count > 0)?;
-        Some(best.indices[usize::try_from(dice % count).ok()?])
+        let best = best.indices[usize::try_from(dice % count).ok()?];
+        let is_by_cost = matches!(self.policy, Policy::Weft | Policy::Approximate);
+        Some(if is_by_cost { Self::home_if_in_doubt(scored, best) } else { best })
+    }
+
+    /// Keeps a chat at the engine that has most of it, unless the `cheapest` one is ahead by more than the predictions for
+    /// both are usually off. A move takes room at two engines for sure, and its gain may be imaginary.
+    fn home_if_in_doubt(scored: &Scored<'_, '_>, cheapest: usize) -> usize {
+        let Scored { considered, context, .. } = scored;
+        let held = |one: &Considered| one.overlap.device_tokens.max(one.overlap.local_tokens);
+        let other = &considered[cheapest];
+        // What a request in flight has too, such as a system prompt, is no chat's own.
+        let common = held(other).max(context.prefix_tokens);
+        let most = considered.iter().map(held).max().unwrap_or(0);
+        let is_within_error = |home: &Considered| {
+            let error = home.estimate.ttft_error_seconds + other.estimate.ttft_error_seconds;
+            home.terms.cost_seconds - other.terms.cost_seconds < Self::ERRORS * context.ttft_weight * error
+        };
+        let homes =
+            considered.iter().enumerate().filter(|(_, one)| held(one) == most && most > common && is_within_error(one));
+        let best = homes.min_by(|(_, a), (_, b)| a.terms.cost_seconds.total_cmp(&b.terms.cost_seconds));
+        best.map_or(cheapest, |(index, _)| index)
     }
 }
 

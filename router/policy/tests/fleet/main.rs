@@ -12,6 +12,7 @@ mod hand_over;
 mod hold;
 mod in_one_piece;
 mod memory;
+mod moves;
 mod speeds;
 mod two_routers;
 mod unseen;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use weft_policy::{Ask, Beginning, Candidate, Fleet, Policy, Priors};
 
-use crate::{PRIORS, candidate};
+use crate::{PRIORS, ask, candidate};
 
 /// Tokens that the endpoint computes in a second.
 const RATE: f64 = 4_000.0;
@@ -56,4 +56,23 @@ fn a_wait_for_room_does_not_count_as_computing() {
 fn less_than_a_step_of_computing_shows_nothing_unless_it_takes_many_steps() {
     let [early, late] = [1.0, 10.0].map(|steps| learnt(150, &[steps], true));
     assert!((0.95..1.05).contains(&early) && late < 0.1, "{early} {late}");
+}
+
+#[test]
+fn a_response_that_arrives_in_a_burst_changes_no_speed_even_if_it_is_the_first() {
+    for (burst_at, burst_seconds) in [(0, 0.01), (0, 0.2), (5, 0.01), (5, 0.2)] {
+        let mut fleet = Fleet::new(Policy::Weft, Priors::default());
+        let mut now = Instant::now();
+        for number in 0..6 {
+            let ticket = fleet.decide(now, &ask(100), &[candidate(["a", "b"][number % 2])], 0).unwrap().ticket;
+            fleet.first_token(now, ticket);
+            now += Duration::from_secs_f64(if number == burst_at { burst_seconds } else { 20.0 * STEP_SECONDS });
+            fleet.generated_all(now, ticket, 21);
+            fleet.ended(now, ticket);
+        }
+        for one in fleet.decide(now, &ask(100), &[candidate("a"), candidate("b")], 0).unwrap().considered {
+            let learnt = one.estimate.tpot_seconds / STEP_SECONDS;
+            assert!((0.8..1.1).contains(&learnt), "{learnt} after {burst_seconds} s at {burst_at}");
+        }
+    }
 }

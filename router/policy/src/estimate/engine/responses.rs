@@ -23,10 +23,11 @@ impl EngineState {
         self.stepped = Some(now);
         let Some(took) = self.has_begun(now, ticket) else { return };
         self.limits.first_tokens.came(now, self.held_by_running());
+        let whole = now.saturating_duration_since(booking.routed);
+        self.ttft_error.add((whole.as_secs_f64() - booking.terms.ttft_seconds()).abs());
         if !priors.learn || booking.behind_others {
             return;
         }
-        let whole = now.saturating_duration_since(booking.routed);
         let took = took.min(whole);
         self.fade(now, priors);
         self.speeds.learn_loading(took, whole, booking, priors);
@@ -74,7 +75,7 @@ impl EngineState {
                 .filter(|_| f64::from(tokens) > (expected / 10.0).max(1.0))
         };
         if let Some(observation) = observation {
-            self.speeds.regression.observe(observation);
+            self.speeds.learn_step(observation);
         }
     }
 
