@@ -86,13 +86,14 @@ def interleave(sessions: Iterator[Iterator[Turn]], agents: int, context_tokens: 
 
 
 def unequal(turns: Sequence[tuple[int, Turn]], shrink: int) -> list[tuple[int, Turn]]:
-    """Make short chats of a random half of the sessions: after the system prompt, they have an eighth of their tokens."""
+    """Make short chats of every other session: after the system prompt, they have an eighth of their tokens."""
     system = SYSTEM_TOKENS // shrink
+    chats = set(list(dict.fromkeys(number for number, _ in turns))[1::2])
 
     def shortened(turn: Turn) -> Turn:
         return replace(turn, prompt=turn.prompt[: system + max(0, len(turn.prompt) - system) // 8])
 
-    return [(number, shortened(turn) if random.Random(f"chat {number}").getrandbits(1) else turn) for number, turn in turns]
+    return [(number, shortened(turn) if number in chats else turn) for number, turn in turns]
 
 
 def route(

@@ -43,7 +43,7 @@ class Situation:
     drive: int = 0
     is_disturbed: bool = False
     is_unequal: bool = False
-    """Half of the sessions are short chats."""
+    """Every other session is a short chat: the worst case for a balancer that gives sessions to the hosts in turn."""
     is_growing: bool = False
     """The second engine is added halfway."""
 

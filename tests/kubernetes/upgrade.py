@@ -14,7 +14,7 @@ from rolling import Scenario
 from stock import SECOND, THIRD, roster, settled
 from up import ROOT, STATE, await_that, kubectl, run
 
-RELEASE = "48ee7d3d"
+RELEASE = "03f06e94"
 
 
 def start_engines(sources: Path) -> None:
