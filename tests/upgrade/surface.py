@@ -123,4 +123,5 @@ def fields(value, place: str = ""):
     inside = value.items() if isinstance(value, dict) else [("[]", one) for one in value] if isinstance(value, list) else []
     for name, one in inside:
         dot = "." if place and name != "[]" else ""
-        yield from fields(one, f"{place}{dot}{'NUMBER' if name.isdigit() else name}")
+        key = "VERSION" if place == "versions" else "NUMBER" if name.isdigit() else name
+        yield from fields(one, f"{place}{dot}{key}")
