@@ -101,7 +101,15 @@ async fn every_member_refuses_a_certificate_once_the_group_has_revoked_it() {
                 cluster.labelled(member, "weft_transport_refused_peers_total", "revoked") >= 1.0
             })
             .await;
-        let refused = stolen.call::<method::Lookup>(member, &lookup).await.unwrap_err();
+        // A member counts the refusal just before it closes the connection.
+        let refusal = async {
+            loop {
+                if let Err(error) = stolen.call::<method::Lookup>(member, &lookup).await {
+                    break error;
+                }
+            }
+        };
+        let refused = in_time("a revoked certificate to be refused", refusal).await;
         assert!(refused.to_string().contains("revoked"), "{refused}");
         other.call::<method::Lookup>(member, &lookup).await.unwrap();
     }
