@@ -1,5 +1,6 @@
 """Agents that keep the engines saturated. Each turn has the responses to the earlier ones."""
 
+import contextlib
 import itertools
 import random
 import string
@@ -51,12 +52,18 @@ class Agents:
         self.responses: list[Response] = []
         self._url = url
         self._is_over = threading.Event()
+        self._gate = threading.Lock()
         self._pool = ThreadPoolExecutor(CLIENTS)
         self._clients = [self._pool.submit(self._run, f"{seed} {number}") for number in range(CLIENTS)]
 
     def await_turns(self, count: int) -> None:
         first = len(self.responses)
         await_that(f"{count} more turns end", lambda: sum(one.is_whole for one in self.responses[first:]) >= count, 2 * PATIENCE)
+
+    @contextlib.contextmanager
+    def resting(self):
+        with self._gate:
+            yield
 
     def close(self) -> None:
         self._is_over.set()
@@ -68,7 +75,8 @@ class Agents:
         chance = random.Random(seed)
         requests = {one: next(one) for one in (agent(f"{seed} {number}") for number in range(SESSIONS_EACH))}
         while not self._is_over.is_set():
-            turn = chance.choice(list(requests))
+            with self._gate:
+                turn = chance.choice(list(requests))
             response = ask(self._url, requests[turn])
             self.responses.append(response)
             if response.is_whole:

@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from typing import NamedTuple
 
+from engine import READY_SECONDS
 from harness.ports import metric
 from harness.waiting import await_that
 from script import step
@@ -102,6 +103,10 @@ class Week:
             engine.stop()
         assert "force killing" not in engine.output(), f"{engine.name} had no time to write its blocks back"
         engine.start()
+        self._agents.await_turns(2 * TURNS_BETWEEN)
+        # Under load, vLLM's imports would take half of the week.
+        with self._agents.resting():
+            engine.wait_until(lambda: "Starting to load model" in engine.output(), READY_SECONDS)
         engine.wait_until_ready()
         self._weft.router.await_engines(len(HOSTS))
 
