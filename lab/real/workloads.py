@@ -48,7 +48,7 @@ class Situation:
     """The second engine is added halfway."""
 
 
-AT_REST = ("sticky", "offloading", "lmcache", "weft")
+AT_REST = ("sticky", "offloading", "lmcache", "nodes", "weft")
 ROUTED = ("sticky", "router", "nodes", "weft")
 DISTURBED = ("sticky", "peers", "lmcache", "valkey", "nodes")
 SITUATIONS = {
