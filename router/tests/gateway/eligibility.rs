@@ -62,6 +62,8 @@ async fn a_full_engine_is_not_tried_first() {
     let policy = weft_router::Policy::LongestPrefix;
     let cluster = Cluster::of_roster(&[&full, &other], |config| config.policy = policy).await;
     cache_prompt(&cluster, "e0");
+    // Unless the other one reports its cache, it is assumed to have the whole prompt once it has responded.
+    cluster.directory.store("e1:0/device", &prompt().1, 1);
     for _ in 0..2 {
         let responding = cluster.posting(CHAT, &chat(&prompt().0, false));
         full.asked().await.answer(StatusCode::TOO_MANY_REQUESTS, "application/json", "{}");
