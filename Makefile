@@ -95,6 +95,7 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 # Runs a stage of the tests, and prints its time and that of the CPU. Those that fail are listed in a file.
 timed = @bash -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; time ( $(2) )' || { echo stage-$(1) >> $(FAILED); exit 1; }
 FAILED = target/failed-stages
+JUNIT = target/nextest/default/junit.xml
 
 .PHONY: whole stage-whole twins stage-twins build check rivals report engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
@@ -128,7 +129,7 @@ check: setup $(NEXTEST) ## lint and test what has changed since the last commit,
 # File in which tests note that they were skipped.
 test: export SKIPS = $(abspath target/skips)
 test: setup fault-tools $(NEXTEST) ## run the tests of all crates, of the packages and the Helm chart, and the quicker ones with real engines
-	@mkdir -p target && : > $(SKIPS) && : > $(FAILED)
+	@mkdir -p target && : > $(SKIPS) && : > $(FAILED) && rm -f $(JUNIT)
 	@# Gets the engines while cargo builds: 4 GB, the first time. If that fails, it is tried again below.
 	$(call timed,build,$(MAKE) versions-tools >/dev/null 2>&1 & $(WEFT_FOR_TESTS) --lib && $(CARGO) test --locked --workspace --no-run; status=$$?; wait; exit $$status)
 	@# A failure hides no others. Each of the later stages keeps one core busy, and the longest come first.
@@ -139,7 +140,7 @@ test: setup fault-tools $(NEXTEST) ## run the tests of all crates, of the packag
 	$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync=target \
 		stage-versions stage-models stage-engines stage-twins stage-gpu stage-chart stage-interleavings || status=1; \
 	tests/skips/report.sh $(SKIPS) || status=1; \
-	[ $$status = 0 ] || echo "Tests have failed: look for '***' above."; sed 's/^/Failed: make /' $(FAILED); exit $$status
+	[ $$status = 0 ] || echo "Tests have failed: look for '***' above."; tests/failures.py $(JUNIT); sed 's/^/Failed: make /' $(FAILED); exit $$status
 
 stage-crates:
 	$(call timed,crates,$(NEXTEST) nextest run --locked --workspace)
