@@ -50,9 +50,18 @@ def observe_arguments() -> None:
             with logged(logger, "a stop of this engine will lose the blocks that only its device has"):
                 if any(given.get("write_back", True) for given in _connectors(vars(transfer))):
                     shutdown.extend(config)
+            with logged(logger, "a call that arrives while this engine stops may keep its server from exiting"):
+                if list(_connectors(vars(transfer))) and _is_tested():
+                    shutdown.fail_unanswered_calls()
         return config
 
     arguments.create_engine_config = create_engine_config
+
+
+def _is_tested() -> bool:
+    from weft_kv.vllm import versions  # noqa: PLC0415 - its package imports most of vLLM
+
+    return versions.running() in versions.TESTED
 
 
 def _on_parameter(layer: torch.nn.Module, _name: str, parameter: torch.nn.Parameter) -> None:

@@ -9,7 +9,11 @@ that it waits, and leaves the core's at 0, so that requests end as they do witho
 
 from __future__ import annotations
 
+import asyncio
+import functools
 import os
+import signal
+import threading
 from typing import Any, Final
 
 EXIT_SECONDS: Final = 30
@@ -33,3 +37,50 @@ def restore(config: Any) -> bool:
     if is_extended:
         config.shutdown_timeout = 0
     return is_extended
+
+
+def outlive_core(seconds: float) -> None:
+    """If this is a worker process, have it put off a signal for so long: its core needs it for the write-back, and then ends it.
+
+    Ctrl-C and systemd signal all processes of an engine at once. A second signal takes effect as it does without weft.
+    """
+    handler = signal.getsignal(signal.SIGTERM)
+    if not seconds or not getattr(handler, "__qualname__", "").startswith("WorkerProc."):
+        return
+
+    def put_off(number: int, _frame: object) -> None:
+        _handle_stops(handler)
+        timer = threading.Timer(seconds, os.kill, (os.getpid(), number))
+        timer.daemon = True
+        timer.start()
+
+    _handle_stops(put_off)
+
+
+def _handle_stops(handler: Any) -> None:
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, handler)
+
+
+@functools.cache
+def fail_unanswered_calls() -> None:
+    """Have this server fail the calls that its core has not answered when that ends.
+
+    vLLM 0.31 to 0.36 wait for them for ever, and so never exit. A router's ``/is_sleeping`` is such a call.
+    """
+    from vllm.v1.engine.core_client import AsyncMPClient, EngineDeadError  # noqa: PLC0415 - only servers need it
+
+    start_reader = AsyncMPClient._ensure_output_queue_task  # noqa: SLF001 - it has no public name
+
+    def fail(calls: dict[int, asyncio.Future[Any]], _reader: object) -> None:
+        for call in calls.values():
+            if not call.done():
+                call.set_exception(EngineDeadError())
+
+    def ensure_reader(client: Any) -> None:
+        reader = client.resources.output_queue_task
+        start_reader(client)
+        if reader is None or reader.done():
+            client.resources.output_queue_task.add_done_callback(functools.partial(fail, client.utility_results))
+
+    AsyncMPClient._ensure_output_queue_task = ensure_reader  # noqa: SLF001

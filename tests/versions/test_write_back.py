@@ -1,10 +1,11 @@
 """Host memory adds to the device: the node drops what vLLM has, and gets it back before vLLM does."""
 
-import contextlib
 import random
+import sys
 import time
 from unittest import mock
 
+from vllm.v1.engine.core import EngineCore
 from weft_kv.vllm.device import DeviceCopies
 
 from fixture import Fixture
@@ -70,16 +71,15 @@ class WriteBack(Fixture):
         self.assertEqual(self.hits(engine, range(25, 11, -1)), 14)
 
     def test_a_stop_keeps_the_latest_prompts_however_long_that_takes(self):
+        self.enterContext(mock.patch.object(EngineCore, "run_busy_loop", lambda _: sys.exit(), create=True))
         engine, store = self.filled(), DeviceCopies.store
         self.assertEqual(engine.core.vllm_config.shutdown_timeout, 0, "requests are aborted, as without weft")
         with (
             mock.patch.object(DeviceCopies, "store", lambda *args: time.sleep(2) or store(*args)),
-            contextlib.suppress(SystemExit),
+            self.assertRaises(SystemExit),
         ):
-            try:
-                raise SystemExit
-            finally:
-                engine.stop()
+            engine.core.run_busy_loop()
+        engine.stop()
         self.assertEqual(self.hits(self.engine("second", 0, DEVICE), range(25, 11, -1)), 14)
 
     def test_an_engine_that_is_killed_while_it_drains_has_written_back(self):

@@ -1,11 +1,14 @@
 """What an operator does in a week, and what happens to them, in a seeded order."""
 
 import contextlib
+import http.client
 import json
 import math
+import os
 import random
 import signal
 import time
+import urllib.request
 from collections import Counter
 from typing import NamedTuple
 
@@ -20,6 +23,8 @@ from client import PATIENCE, Response, ask, call
 from installation import QUEUED_MAX, Installation
 
 TURNS_BETWEEN = 24
+STOPS = (os.killpg, signal.SIGTERM), (os.kill, signal.SIGTERM), (os.killpg, signal.SIGINT)
+"""How systemd, Kubernetes and Ctrl-C stop an engine."""
 NODE_COUNTS = {
     "tokens loaded from memory": 'weft_node_loaded_tokens_total{model="tiny",source="host"}',
     "from drives": 'weft_node_loaded_tokens_total{model="tiny",source="disk"}',
@@ -96,12 +101,16 @@ class Week:
 
     def rollout(self, host: int) -> None:
         engine = self._engines[host]
+        kill, number = STOPS[self._seed % len(STOPS)]
         with self._aborting(host):
-            engine.send_signal(signal.SIGTERM)
-            await_that("its core has ended", lambda: "engine manager stopped" in engine.output(), PATIENCE)
-            # As a supervisor does: vLLM 0.32 waits for ever for a call that its core has left unanswered.
-            engine.stop()
-        assert "force killing" not in engine.output(), f"{engine.name} had no time to write its blocks back"
+            kill(engine.pid, number)
+            # A router's probe may come at any moment.
+            with contextlib.suppress(OSError, http.client.HTTPException):
+                while True:
+                    urllib.request.urlopen(f"{engine.url}/is_sleeping", timeout=PATIENCE).close()
+            engine.wait(PATIENCE)
+            engine.kill()
+        assert "the write-back has ended" in engine.output(), f"{engine.name} had no time to write its blocks back"
         engine.start()
         self._agents.await_turns(2 * TURNS_BETWEEN)
         # Under load, vLLM's imports would take half of the week.

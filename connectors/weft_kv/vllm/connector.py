@@ -20,6 +20,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
 )
 
 from weft_kv import endpoint, shutdown
+from weft_kv.errors import logged
 from weft_kv.injected.start import unmark
 from weft_kv.settings import Settings
 from weft_kv.vllm import idle, layout, names, start, versions
@@ -302,6 +303,8 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     def register_kv_caches(self, kv_caches: dict[str, torch.Tensor]) -> None:
         """Take the engine's KV cache, which is allocated."""
         self._rank = start.Rank(self._vllm_config, self._kv_cache_config, kv_caches)
+        with logged(logger, "a signal to all processes of this engine will lose the blocks that only its device has"):
+            shutdown.outlive_core(self._vllm_config.shutdown_timeout)
 
     @hook()
     def unregister_kv_caches(self) -> None:

@@ -9,7 +9,6 @@ import contextlib
 import importlib
 import inspect
 import logging
-import sys
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -120,17 +119,22 @@ class Core:
         its health checks meanwhile, and accept requests, which in vLLM 0.32 then hang.
         """
 
-        def if_asked() -> None:
-            if sys.exc_info()[0] is SystemExit:
+        def run_busy_loop(run: Callable[..., object], *args: object, **kwargs: object) -> object:
+            try:
+                return run(*args, **kwargs)
+            except SystemExit:
                 if fails_requests and self.is_stopping:
                     logger.info("weft: writing back before the engine stops. Its server now reports it as dead")
                     with logged(logger, "requests that arrive while the engine stops may hang"):
                         self._core._send_engine_dead()  # noqa: SLF001 - it has no public name
-                # The signal may have ended the ranks, too.
                 with logged(logger, "the blocks that only the device has are lost"):
                     prepare()
+                    logger.info("weft: the write-back has ended")
+                raise
 
-        _precede(self._core, "shutdown", if_asked)
+        # After its loop, a second signal kills the core: that of its server, if the first one went to the whole process group.
+        if hasattr(self._core, "run_busy_loop"):
+            _wrap(self._core, "run_busy_loop", run_busy_loop)
 
     def wake(self) -> None:
         """Have an idle server look for work. Safe from any thread. An engine without a loop only steps for its caller."""
