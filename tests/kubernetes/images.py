@@ -16,7 +16,7 @@ REGISTRY = "registry.test"
 WEFT = f"{REGISTRY}/weft:{VERSION}"
 NEXT = f"{REGISTRY}/weft:next"
 """The same debug build, which behaves as the next release (transport/src/release.rs)."""
-RELEASED = f"{REGISTRY}/weft:0.1.0"
+RELEASED = f"{REGISTRY}/weft:released"
 ENGINES = f"{REGISTRY}/vllm-cpu:stock"
 """vLLM, SGLang and a tiny model, and nothing of weft. As with some vendors' images, Python finds them only by `PYTHONPATH`."""
 

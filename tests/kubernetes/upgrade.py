@@ -5,6 +5,7 @@ The engines are set up as that release's README says. They have its Python packa
 
 import os
 import tempfile
+import tomllib
 from pathlib import Path
 
 import images
@@ -17,18 +18,28 @@ from up import ROOT, STATE, await_that, kubectl, run
 RELEASE = "03f06e94"
 
 
+def complete_package(folder: Path) -> None:
+    """Adds what its wheel has beside the sources. Without the plugin's entry point, weft cannot read the weights."""
+    run("strip", "-o", folder / "weft_kv/_native.abi3.so", f"{os.environ['BUILT']}/libweft_kv_native.so")
+    plugins = tomllib.loads((folder / "pyproject.toml").read_text())["project"]["entry-points"]["vllm.general_plugins"]
+    (info := folder / "weft_kv-0.dist-info").mkdir()
+    (info / "METADATA").write_text("Metadata-Version: 2.1\nName: weft-kv\nVersion: 0\n")
+    (info / "entry_points.txt").write_text(f"[vllm.general_plugins]\nweft = {plugins['weft']}\n")
+
+
 def start_engines(sources: Path) -> None:
-    run("strip", "-o", sources / "connectors/weft_kv/_native.abi3.so", f"{os.environ['BUILT']}/libweft_kv_native.so")
+    complete_package(sources / "connectors")
     for host in (SECOND, THIRD):
-        run("cp", "-r", sources / "connectors/weft_kv", STATE / host / "lib")
+        run("cp", "-r", sources / "connectors", STATE / host / "lib/wheel")
     variables = [
+        {"name": "PYTHONPATH", "value": "/opt/engines:/opt/wheel"},
         {"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
         {"name": "WEFT_URL", "value": "http://$(POD_IP):8000"},
         {"name": "WEFT_ENDPOINT", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
         {"name": "TRANSFER", "valueFrom": {"configMapKeyRef": {"name": "weft-connection", "key": "vllm-kv-transfer-config"}}},
     ]
-    volumes = [{"name": "weft", "hostPath": {"path": "/run/weft"}}, {"name": "wheel", "hostPath": {"path": "/var/lib/weft_kv"}}]
-    mounts = [{"name": "weft", "mountPath": "/run/weft"}, {"name": "wheel", "mountPath": "/opt/engines/weft_kv"}]
+    volumes = [{"name": "weft", "hostPath": {"path": "/run/weft"}}, {"name": "wheel", "hostPath": {"path": "/var/lib/wheel"}}]
+    mounts = [{"name": "weft", "mountPath": "/run/weft"}, {"name": "wheel", "mountPath": "/opt/wheel"}]
     args = [*stock.VLLM.split(), "--kv-transfer-config=$(TRANSFER)"]
     stock.start_two("weft", {"volumes": volumes}, args=args, env=variables, volumeMounts=mounts)
 
@@ -44,15 +55,18 @@ def change(image: str, *command: object) -> None:
 
 
 def main(sources: Path) -> None:
-    run("git", "archive", "-o", sources / "all.tar", RELEASE, "charts", "connectors/weft_kv", cwd=ROOT)
+    paths = "charts", "connectors/weft_kv", "connectors/pyproject.toml"
+    run("git", "archive", "-o", sources / "all.tar", RELEASE, *paths, cwd=ROOT)
     run("tar", "-xf", "all.tar", cwd=sources)
-    kubectl("label", "nodes", SECOND, THIRD, "nvidia.com/gpu.present=true")
-    values = f"{stock.SMALL},image.repository={images.REGISTRY}/weft,router.keyless=true"
+    kubectl("label", "nodes", SECOND, THIRD, "pool=engines")
+    values = f"{stock.SMALL},image.repository={images.REGISTRY}/weft,router.keyless=true,node.nodeSelector.pool=engines"
+    # Both charts may have the same version, which is the default tag.
+    values += ",image.tag=released"
     change(images.RELEASED, "install", "weft", sources / "charts/weft", "--create-namespace", "--set", values)
     start_engines(sources)
     first, second = settled("weft", "vllm", 2)
     scenario = Scenario(stock.chats("routers", stock.ROUTER))
-    upgrade = ("upgraded", images.WEFT, "upgrade", "weft", ROOT / "charts/weft", "--reuse-values")
+    upgrade = ("upgraded", images.WEFT, "upgrade", "weft", ROOT / "charts/weft", "--reuse-values", "--set=image.tag=")
     for seed, (name, *step) in enumerate([upgrade, ("rolled back", images.RELEASED, "rollback", "weft")]):
         stock.ask(first, seed)
         scenario.phase(name, lambda step=step: change(*step))
