@@ -70,8 +70,15 @@ fn the_laboratory_is_found_through_links_and_in_path() {
 #[test]
 fn the_commands_in_the_readme_are_valid() {
     let readme = include_str!("../../../README.md").replace("\\\n", " ");
-    let commands: Vec<_> = readme.lines().filter_map(|line| Some(line.split_once("/weft ")?.1)).collect();
-    assert!(commands.iter().any(|command| command.starts_with("router --engine ")), "{commands:?}");
+    let commands: Vec<_> = readme
+        .lines()
+        .filter_map(|line| line.trim_start_matches("sudo ").split_once(' '))
+        .filter(|(program, arguments)| program.ends_with("/weft") || (*program == "weft" && arguments.contains(" --")))
+        .map(|(_, arguments)| arguments)
+        .collect();
+    for expected in ["router --engine ", "node --set "] {
+        assert!(commands.iter().any(|command| command.starts_with(expected)), "{commands:?}");
+    }
     for command in commands {
         // With `--help`, a command does nothing, but refuses unknown flags and invalid values.
         let words = command.split('#').next().unwrap().replace("$(id -u)", "1000").replace('"', "");
