@@ -107,6 +107,8 @@ pub struct ScoringContext {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PrefixMatch {
     pub(crate) overlap: Overlap,
+    /// Tokens that a router without nodes would expect on the device. Nodes may show that fewer are left.
+    pub(crate) guessed_tokens: u32,
     /// Leading tokens that the prompt has in common with a request there.
     pub(crate) shared_tokens: u32,
     /// Tokens for which the prompt needs further KV memory, as the engine counts them.

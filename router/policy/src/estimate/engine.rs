@@ -193,6 +193,7 @@ impl EngineState {
         let coming = if most > 0 { self.waiting.coming(&ask.beginning).min(most) } else { 0 };
         PrefixMatch {
             overlap: Overlap { device_tokens: cached.max(coming), ..Overlap::default() },
+            guessed_tokens: cached.max(coming),
             shared_tokens,
             added_kv_tokens: self.cache.scale.of((ask.tokens - shared_tokens).into()),
             evicts: !self.cache.freed.is_unused(ask.tokens, self.limits.memory_tokens.unwrap_or(0.0) as u64),

@@ -10,7 +10,7 @@ use super::Fleet;
 use crate::estimate::engine::{Common, EngineState};
 use crate::holders::Holders;
 use crate::score::{PrefixMatch, score};
-use crate::{Ask, Candidate, Considered, Decision, ScoringContext, Terms, Ticket};
+use crate::{Ask, Candidate, Considered, Decision, Overlap, ScoringContext, Terms, Ticket};
 
 /// Endpoints, with the cost of a request at each. The three lists are in the same order.
 pub(crate) struct Scored<'c, 'a> {
@@ -66,6 +66,12 @@ impl Fleet {
         for (one, prefix) in considered.iter_mut().zip(&mut prefixes) {
             prefix.evicts &= near != Some(&one.endpoint);
             one.terms = score(&context, &one.estimate, prefix, &self.weights, &self.priors);
+            if prefix.guessed_tokens > prefix.overlap.device_tokens {
+                let overlap = Overlap { device_tokens: prefix.guessed_tokens, ..Overlap::default() };
+                let alone =
+                    score(&context, &one.estimate, &PrefixMatch { overlap, ..*prefix }, &self.weights, &self.priors);
+                one.terms.cost_without_nodes_seconds = alone.cost_without_nodes_seconds;
+            }
         }
         Scored { candidates, prefixes, considered, context }
     }

@@ -41,4 +41,6 @@ fn an_engine_is_not_taken_to_have_a_chat_that_has_left_its_node() {
     });
     let decision = Fleet::new(Policy::Weft, PRIORS).decide(Instant::now(), &ask(2010), &engines, 0).unwrap();
     assert_eq!(Vec::from_iter(decision.considered.iter().map(|one| one.overlap.device_tokens)), [200, 2000]);
+    let [former, present] = [0, 1].map(|at| decision.considered[at].terms.cost_without_nodes_seconds);
+    assert!((former - present).abs() < 1e-9, "a router without nodes would not know: {former} and {present}");
 }
