@@ -8,6 +8,9 @@ __version__: str
 def checksum_of(buffer: Buffer) -> str:
     """Return the checksum of a contiguous buffer, in hexadecimal digits."""
 
+def deviations_of(computed: Buffer, stored: Buffer, kind: str) -> list[float]:
+    """Return the deviation of each row of two matrices of bytes. ``kind``: PyTorch's name of the type of their numbers."""
+
 def log_to_stderr(level: str) -> None:
     """Write the client's log to stderr, from ``level`` up. Only the first call has an effect."""
 
@@ -207,6 +210,9 @@ class Client:
     @property
     def wants_backing(self) -> bool:
         """Whether the node's last answer to ``lookup_usable`` has asked the engine to back blocks."""
+    @property
+    def needs_backing(self) -> bool:
+        """Whether, by that answer, backing gains so many hits that it is worth waiting for write-backs."""
     def back(self, blocks: Sequence[bytes]) -> None:
         """Promise to write these blocks back before the device evicts them, and when they are recalled. Never waits."""
     def withdraw(self, blocks: Sequence[bytes]) -> None:

@@ -13,6 +13,9 @@ from typing import ClassVar, Final, TypeAlias
 
 import torch
 
+from weft_kv._native import deviations_of
+from weft_kv.finite import KNOWN
+
 TOLERANCE: Final = 0.25
 """For numbers of 16 bits or more."""
 
@@ -80,18 +83,25 @@ def tolerance(kind: Format, *, quantised: bool, four_bits: bool = False) -> floa
 
 def deviation(computed: torch.Tensor, stored: torch.Tensor, kind: Format) -> float:
     """Return the largest deviation of any row. Both are matrices of bytes; a row should be one layer of one block."""
+    return max(deviations(computed, stored, kind), default=0.0)
+
+
+def deviations(computed: torch.Tensor, stored: torch.Tensor, kind: Format) -> list[float]:
+    """Return the deviation of each row."""
     if computed.equal(stored):
-        return 0.0
+        return [0.0] * len(computed)
+    if (name := str(kind).removeprefix("torch.")) in KNOWN:
+        return deviations_of(computed.contiguous().numpy(), stored.contiguous().numpy(), name)
+    return [_decoded_deviation(ours[None], theirs.clone()[None], kind) for ours, theirs in zip(computed, stored, strict=True)]
+
+
+def _decoded_deviation(computed: torch.Tensor, stored: torch.Tensor, kind: Format) -> float:
     ours, theirs = _decode(computed, kind), _decode(stored, kind)
     if ours is None:
         # Packed formats mix numbers and scales, but the top bit of most bytes is a sign. Vectors at an angle of x differ in
         # x / pi of their signs.
         return math.pi * float(((computed ^ stored) >> 7).float().mean(1).max())
-    if theirs is None or not ours.isfinite().equal(theirs.isfinite()):
-        return math.inf
-    ours, theirs = (side.double().nan_to_num(0, 0, 0) for side in (ours, theirs))
-    magnitude = (ours.abs().sum(1) + theirs.abs().sum(1)) / 2
-    return float(((ours - theirs).abs().sum(1) / magnitude).nan_to_num(0).max())
+    return math.inf if theirs is None else deviation(ours.view(torch.uint8), theirs.view(torch.uint8), torch.float32)
 
 
 def is_plain(kind: Format) -> bool:

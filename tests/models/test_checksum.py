@@ -12,8 +12,9 @@ import forked  # noqa: F401 - keeps torch from starting threads
 
 import torch
 from weft_kv import checksum, identity, verdicts
-from weft_kv.deviation import Nvfp4, ScaledLatent, deviation, tolerance
+from weft_kv.deviation import Nvfp4, ScaledLatent, deviation, deviations, tolerance
 from weft_kv.experts import MovableExperts
+from weft_kv.finite import KNOWN
 from weft_kv.vllm import loaded
 
 
@@ -84,6 +85,14 @@ class Deviation(unittest.TestCase):
             self.assertLess(deviation(as_bytes(ours + 0.1 * others, kind), stored, kind), limit / 2)
             for wrong in (ours / 2, others, lost):
                 self.assertGreater(deviation(stored, as_bytes(wrong, kind), kind), 1.5 * limit)
+
+    def test_numbers_of_each_type_are_read_as_torch_reads_them(self):
+        scales = torch.tensor([1e-5, 4e-3, 1, 40])[:, None]
+        numbers = torch.randn((2, 4, 1001), generator=torch.manual_seed(0)) * scales
+        for kind in (getattr(torch, name) for name in KNOWN):
+            ours, theirs = numbers.to(kind).double()
+            expected = (2 * (ours - theirs).abs().sum(1) / (ours.abs() + theirs.abs()).sum(1)).nan_to_num(0)
+            torch.testing.assert_close(deviations(*as_bytes(numbers, kind), kind), expected.tolist())
 
     def test_the_scales_of_packed_formats_count(self):
         data = torch.randint(64, (2, 512), dtype=torch.uint8, generator=torch.manual_seed(0))

@@ -21,6 +21,7 @@ mod buffer;
 mod checksum;
 mod client;
 mod contract;
+mod deviation;
 mod gpu;
 mod hasher;
 mod hashes;
@@ -48,6 +49,8 @@ mod _native {
     use crate::client::{Client, Stored};
     #[pymodule_export]
     use crate::contract::Contract;
+    #[pymodule_export]
+    use crate::deviation::deviations_of;
     #[pymodule_export]
     use crate::gpu::GpuCopier;
     #[pymodule_export]

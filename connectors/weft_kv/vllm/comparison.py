@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 import torch
 
 from weft_kv._native import Lookup, Permit
-from weft_kv.deviation import FOUR_BIT_ACTIVATIONS, Format, deviation, tolerance
+from weft_kv.deviation import FOUR_BIT_ACTIVATIONS, Format, deviations, tolerance
 from weft_kv.verification import Comparison, worst
 from weft_kv.vllm.layers import Layer
 from weft_kv.vllm.orders import Transfer
 from weft_kv.vllm.plan import RankPlan
+
+BATCH_BYTES: Final = 32 << 20
+"""Stored bytes that are compared at a time, if a block is smaller. The device needs room for one layer of them."""
 
 
 def has_four_bits(config: Any) -> bool:  # noqa: ANN401 - vLLM has no types here
@@ -24,7 +27,7 @@ def has_four_bits(config: Any) -> bool:  # noqa: ANN401 - vLLM has no types here
 
 @dataclass(frozen=True, slots=True)
 class Comparator:
-    """Compares in host memory, a layer of a block at a time."""
+    """Compares in host memory, a layer of a batch of blocks at a time."""
 
     views: Mapping[Layer, torch.Tensor]
     formats: Mapping[Layer, Format]
@@ -36,22 +39,26 @@ class Comparator:
 
     def compare(self, stored: Lookup, computed: Transfer, permit: Permit) -> Comparison | None:
         """Compare the leading blocks that are there, each by the layer that is worst; ``None`` if there are none."""
-        row = torch.empty((1, self.plan.slot_bytes), dtype=torch.uint8)
+        blocks, size = range(len(computed.hashes)), max(1, BATCH_BYTES // self.plan.slot_bytes)
+        rows = torch.empty((min(size, len(blocks)), self.plan.slot_bytes), dtype=torch.uint8)
         results: list[tuple[float, float]] = []
-        for block in range(len(computed.hashes)):
-            if not stored.copy_into(row.numpy(), block, 1):
+        while batch := blocks[len(results) :][:size]:
+            if not (count := stored.copy_into(rows[: len(batch)].numpy(), batch.start, len(batch))):
                 break
-            results.append(worst([(0.0, 1.0), *self._layers(row, computed, block, permit)]))
+            layers = self._layers(rows[:count], computed, batch[:count], permit)
+            results += map(worst, zip([(0.0, 1.0)] * count, *layers, strict=True))
         return Comparison.of_blocks(results)
 
-    def _layers(self, row: torch.Tensor, computed: Transfer, block: int, permit: Permit) -> Iterator[tuple[float, float]]:
+    def _layers(
+        self, rows: torch.Tensor, computed: Transfer, blocks: range, permit: Permit
+    ) -> Iterator[list[tuple[float, float]]]:
+        """Yield for each layer the deviation of each block, with its tolerance."""
         offset = 0
         for run in self.plan.slots[0][None]:
-            kind, theirs = self.formats[run.layer], row[:, offset : offset + run.size]
+            kind, theirs = self.formats[run.layer], rows[:, offset : offset + run.size]
             offset += run.size
             if run.layer.name not in self.drafts:
-                pages = computed.pages(run, range(block, block + 1))
                 with permit:
-                    ours = self.views[run.layer].view(torch.uint8)[pages].cpu().reshape(1, -1)
+                    ours = self.views[run.layer].view(torch.uint8)[computed.pages(run, blocks)].cpu().reshape(len(blocks), -1)
                 limit = tolerance(kind, quantised=self.quantised, four_bits=self.four_bits)
-                yield deviation(ours, theirs.flatten().clone()[None], kind), limit
+                yield [(found, limit) for found in deviations(ours, theirs, kind)]

@@ -1,7 +1,10 @@
 //! Finds NaN and infinity among the numbers of a KV block. One such number spoils every response that attends to it.
+//! Also measures how far the numbers of two blocks are apart.
 //!
 //! # Absent on purpose
 //! - which bytes of a block are numbers of which type: only the connector knows.
+
+mod deviation;
 
 use std::ops::Range;
 use std::str::FromStr;
@@ -10,6 +13,7 @@ use std::str::FromStr;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NumberType {
     bytes: usize,
+    mantissa_bits: u32,
     mask: u32,
     pattern: u32,
 }
@@ -23,16 +27,17 @@ impl FromStr for NumberType {
     type Err = UnknownType;
 
     fn from_str(name: &str) -> Result<Self, UnknownType> {
-        let (bytes, mask, pattern) = match name {
-            "float32" => (4, 0x7f80_0000, 0x7f80_0000),
-            "bfloat16" => (2, 0x7f80, 0x7f80),
-            "float16" => (2, 0x7c00, 0x7c00),
-            "float8_e5m2" => (1, 0x7c, 0x7c),
-            "float8_e4m3fn" => (1, 0x7f, 0x7f),
-            "float8_e4m3fnuz" | "float8_e5m2fnuz" => (1, 0xff, 0x80),
+        let (bytes, mantissa_bits, mask, pattern) = match name {
+            "float32" => (4, 23, 0x7f80_0000, 0x7f80_0000),
+            "bfloat16" => (2, 7, 0x7f80, 0x7f80),
+            "float16" => (2, 10, 0x7c00, 0x7c00),
+            "float8_e5m2" => (1, 2, 0x7c, 0x7c),
+            "float8_e4m3fn" => (1, 3, 0x7f, 0x7f),
+            "float8_e4m3fnuz" => (1, 3, 0xff, 0x80),
+            "float8_e5m2fnuz" => (1, 2, 0xff, 0x80),
             _ => return Err(UnknownType(name.to_owned())),
         };
-        Ok(Self { bytes, mask, pattern })
+        Ok(Self { bytes, mantissa_bits, mask, pattern })
     }
 }
 
