@@ -52,6 +52,8 @@ pub(super) struct Gathering {
 struct Gathered {
     writing: PartMask,
     written: PartMask,
+    /// It is in the queue of abandoned slots, where it counts once however many ranks have left it.
+    is_queued: bool,
 }
 
 impl PartMask {
@@ -171,16 +173,22 @@ impl HostTier {
         if !self.is_abandoned(at.slot) {
             return;
         }
-        if self.gathering.blocks[&at.slot].written == PartMask::default() {
+        let Some(gathered) = self.gathering.blocks.get_mut(&at.slot) else { return };
+        if gathered.written == PartMask::default() {
             return self.drop_abandoned(at.slot);
         }
-        self.gathering.abandoned.push_back(at);
+        if !std::mem::replace(&mut gathered.is_queued, true) {
+            self.gathering.abandoned.push_back(at);
+        }
         if self.gathering.abandoned.len() > (self.slots.len() / ABANDONED_SHARE).max(1)
             && let Some(oldest) = self.gathering.abandoned.pop_front()
             && self.current(oldest).is_ok()
-            && self.is_abandoned(oldest.slot)
+            && let Some(gathered) = self.gathering.blocks.get_mut(&oldest.slot)
         {
-            self.drop_abandoned(oldest.slot);
+            gathered.is_queued = false;
+            if self.is_abandoned(oldest.slot) {
+                self.drop_abandoned(oldest.slot);
+            }
         }
     }
 }
@@ -260,6 +268,18 @@ mod tests {
         );
         tier.commit(whole, SUM).unwrap();
         assert_eq!(tier.commit_part(slot, RANKS[1], SUM), Err(SlotError::Stale(slot)));
+    }
+
+    #[test]
+    fn the_last_of_eight_ranks_may_be_a_quarter_of_the_tier_behind() {
+        let mut tier = tier();
+        tier.gather_parts(8);
+        for part in (0..8).map(PartId) {
+            for byte in 0..4 {
+                let slot = granted(tier.reserve_part(Owner::NOBODY, &hash(byte), part));
+                assert_eq!(tier.commit_part(slot, part, SUM) == Ok(Written::Whole), part == PartId(7));
+            }
+        }
     }
 
     #[test]
