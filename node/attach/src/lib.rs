@@ -43,6 +43,7 @@ mod lives;
 mod mapping;
 mod memory;
 mod message;
+pub mod parallel;
 mod peer;
 mod region;
 mod socket;

@@ -8,9 +8,6 @@ use crate::device::Gpu;
 use crate::driver;
 use crate::error::Refused;
 
-/// Length of a buffer: 32 MiB, which one thread fills in a few milliseconds. It holds at least one block.
-const BUFFER_BYTES: usize = 32 << 20;
-
 /// Memory that the driver allocated.
 #[derive(Debug)]
 pub(crate) struct HostBuffer {
@@ -23,11 +20,6 @@ pub(crate) struct HostBuffer {
 unsafe impl Send for HostBuffer {}
 
 impl HostBuffer {
-    /// Allocates a buffer for blocks of this size.
-    pub(crate) fn for_blocks(gpu: &Gpu, block_bytes: usize) -> Result<Self, Refused> {
-        Self::new(gpu, (BUFFER_BYTES / block_bytes).max(1) * block_bytes)
-    }
-
     /// Allocates a buffer of this length.
     pub(crate) fn new(gpu: &Gpu, bytes: usize) -> Result<Self, Refused> {
         let base = gpu.within(|| driver::alloc_host(bytes))?;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use weft_attach::Region;
+use weft_attach::parallel::{self, RANK_THREADS_MAX};
 
 use crate::buffer::HostBuffer;
 use crate::cache::Cache;
@@ -29,6 +30,9 @@ pub const IN_FLIGHT_BYTES_MAX: usize = 1 << 30;
 /// 51,828 (vllm#49276).
 const BATCH_PIECES_MAX: usize = 4096;
 
+/// Length of a thread's buffer: 8 MiB, which it fills in a millisecond. It holds at least one block.
+const BUFFER_BYTES: usize = 8 << 20;
+
 /// Copies between one cache and the arena.
 #[derive(Debug)]
 pub struct Copier {
@@ -45,8 +49,15 @@ pub struct Copier {
 struct Lane {
     direction: Direction,
     stream: Stream,
-    /// For slots that are not pinned. Allocated when it is first needed.
-    buffer: Option<HostBuffer>,
+    /// For slots that are not pinned. Each is made when it is first needed.
+    stages: Vec<Stage>,
+}
+
+/// What one thread needs for slots that are not pinned. While the link copies its buffer, the other threads copy theirs.
+#[derive(Debug)]
+struct Stage {
+    stream: Stream,
+    buffer: HostBuffer,
 }
 
 /// A copy, with addresses.
@@ -131,24 +142,21 @@ impl Copier {
         lane.wait_for(after)?;
         // SAFETY: the rows and their bytes are borrowed until this function returns, and so is the region, with which
         // they stay registered.
-        unsafe { self.copy(&lane, &direct) }?;
+        unsafe { self.copy(lane.direction, &lane.stream, &direct) }?;
         if others.is_empty() {
             return Ok(());
         }
         registration.begin(from);
         let bytes = self.cache.row_bytes();
-        let mut buffer = lane.take_buffer(&self.cache)?;
-        for rows in others.chunks(buffer.bytes().len() / bytes) {
+        lane.stage(&self.cache, &mut others, |Stage { stream, buffer }, rows| {
             let mut copies = Vec::with_capacity(rows.len());
             for ((pieces, host), place) in rows.iter().zip(buffer.bytes().chunks_exact_mut(bytes)) {
                 place.copy_from_slice(host);
                 copies.extend(placed(pieces, place.as_ptr().expose_provenance()));
             }
             // SAFETY: the buffer is ours, and not touched before this returns.
-            unsafe { self.copy(&lane, &copies) }?;
-        }
-        lane.buffer = Some(buffer);
-        Ok(())
+            unsafe { self.copy(Direction::ToDevice, stream, &copies) }
+        })
     }
 
     /// Copies pages of the cache into blocks of a region, once `after` has happened: the engine has computed the pages.
@@ -177,14 +185,13 @@ impl Copier {
         lane.wait_for(after)?;
         // SAFETY: the rows are borrowed exclusively until this function returns, and so is the region, with which they
         // stay registered.
-        unsafe { self.copy(&lane, &direct) }?;
+        unsafe { self.copy(lane.direction, &lane.stream, &direct) }?;
         if others.is_empty() {
             return Ok(());
         }
         registration.begin(to);
         let bytes = self.cache.row_bytes();
-        let mut buffer = lane.take_buffer(&self.cache)?;
-        for rows in others.chunks_mut(buffer.bytes().len() / bytes) {
+        lane.stage(&self.cache, &mut others, |Stage { stream, buffer }, rows| {
             let mut copies = Vec::with_capacity(rows.len());
             for ((pieces, host), place) in rows.iter().zip(buffer.bytes().chunks_exact_mut(bytes)) {
                 if pieces.iter().map(|piece| piece.bytes).sum::<usize>() < bytes {
@@ -194,13 +201,12 @@ impl Copier {
                 copies.extend(placed(pieces, place.as_mut_ptr().expose_provenance()));
             }
             // SAFETY: the buffer is ours, and not touched before this returns.
-            unsafe { self.copy(&lane, &copies) }?;
+            unsafe { self.copy(Direction::ToHost, stream, &copies) }?;
             for ((_, host), place) in rows.iter_mut().zip(buffer.bytes().chunks_exact(bytes)) {
                 host.copy_from_slice(place);
             }
-        }
-        lane.buffer = Some(buffer);
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Does these copies. Returns when no copy is pending.
@@ -209,7 +215,7 @@ impl Copier {
     /// They are pieces of the cache, each placed in the bytes of its row. Until this returns, these bytes stay
     /// mapped, and registered if they are registered now; nobody else writes them, or reads them if they are written
     /// here.
-    unsafe fn copy(&self, lane: &Lane, mut copies: &[Copy]) -> Result<(), GpuError> {
+    unsafe fn copy(&self, direction: Direction, stream: &Stream, mut copies: &[Copy]) -> Result<(), GpuError> {
         while !copies.is_empty() {
             let mut in_flight = 0;
             let fitting = copies.iter().take_while(|copy| {
@@ -217,9 +223,9 @@ impl Copier {
                 in_flight <= self.in_flight_bytes_max
             });
             let (now, later) = copies.split_at(fitting.count().max(1));
-            let settled = Settled(&lane.stream);
+            let settled = Settled(stream);
             // SAFETY: the caller's promise; `settled` waits for these copies before this function returns.
-            unsafe { begin(lane, now) }?;
+            unsafe { begin(direction, stream, now) }?;
             settled.now()?;
             copies = later;
         }
@@ -234,44 +240,58 @@ fn placed(pieces: &[Piece], host: usize) -> impl Iterator<Item = Copy> {
 
 impl Lane {
     fn new(cache: &Cache, direction: Direction) -> Result<Self, GpuError> {
-        Ok(Self { direction, stream: Stream::new(cache.gpu())?, buffer: None })
+        Ok(Self { direction, stream: Stream::new(cache.gpu())?, stages: Vec::new() })
     }
 
     fn wait_for(&self, event: Option<EngineEvent<'_>>) -> Result<(), Refused> {
         event.map_or(Ok(()), |event| self.stream.wait_for_engine(event))
     }
 
-    /// The buffer, which the caller puts back. It is freed if a copy fails.
-    fn take_buffer(&mut self, cache: &Cache) -> Result<HostBuffer, Refused> {
-        self.buffer.take().map_or_else(|| HostBuffer::for_blocks(cache.gpu(), cache.row_bytes()), Ok)
+    /// Has several threads copy rows, as many at a time as a buffer holds.
+    fn stage<R: Send>(
+        &mut self,
+        cache: &Cache,
+        rows: &mut [R],
+        copy: impl Fn(&mut Stage, &mut [R]) -> Result<(), GpuError> + Sync,
+    ) -> Result<(), GpuError> {
+        let row_bytes = cache.row_bytes();
+        let buffer_rows = (BUFFER_BYTES / row_bytes).max(1);
+        let batches = rows.chunks_mut(buffer_rows);
+        let threads = batches.len().clamp(1, RANK_THREADS_MAX);
+        while self.stages.len() < threads {
+            let buffer = HostBuffer::new(cache.gpu(), buffer_rows * row_bytes)?;
+            self.stages.push(Stage { stream: Stream::new(cache.gpu())?, buffer });
+        }
+        // Only this stream waits for the engine.
+        self.stream.synchronize()?;
+        parallel::map(&mut self.stages[..threads], batches, copy).into_iter().collect()
     }
 }
 
-/// Starts copies on a lane's stream.
+/// Starts copies on a stream.
 ///
 /// # Safety
 /// As for [`driver::copy`].
-unsafe fn begin(lane: &Lane, copies: &[Copy]) -> Result<(), Refused> {
-    let stream = &lane.stream;
+unsafe fn begin(direction: Direction, stream: &Stream, copies: &[Copy]) -> Result<(), Refused> {
     let gpu = stream.gpu();
     for batch in copies.chunks(BATCH_PIECES_MAX) {
         gpu.within(|| {
             if !gpu.batches() {
                 // SAFETY: the caller's promise.
                 let one = |copy: &Copy| unsafe {
-                    driver::copy(lane.direction, copy.device, copy.host, copy.bytes, stream.handle())
+                    driver::copy(direction, copy.device, copy.host, copy.bytes, stream.handle())
                 };
                 return batch.iter().try_for_each(one);
             }
             let mut devices: Vec<_> = batch.iter().map(|copy| copy.device).collect();
             let mut hosts: Vec<_> = batch.iter().map(|copy| copy.host as u64).collect();
             let mut bytes: Vec<_> = batch.iter().map(|copy| copy.bytes).collect();
-            let (to, from) = match lane.direction {
+            let (to, from) = match direction {
                 Direction::ToDevice => (&mut devices, &mut hosts),
                 Direction::ToHost => (&mut hosts, &mut devices),
             };
             // SAFETY: the caller's promise.
-            unsafe { driver::copy_batch(lane.direction, to, from, &mut bytes, stream.handle()) }
+            unsafe { driver::copy_batch(direction, to, from, &mut bytes, stream.handle()) }
         })?;
     }
     Ok(())

@@ -5,7 +5,7 @@
 //!   Gpu               a device, its context retained
 //!    ├─ Registration  a region, pinned piece by piece in the background
 //!    ├─ Cache         where an engine's pages lie on the device    borrowed
-//!    └─ Copier        batches of copies, on a stream for each direction, through a buffer where nothing is pinned
+//!    └─ Copier        batches of copies, on a stream for each direction, through buffers where nothing is pinned
 //! ```
 //!
 //! # Invariants

@@ -13,3 +13,4 @@ mod faults;
 mod layouts;
 mod order;
 mod pins;
+mod staging;
