@@ -124,7 +124,7 @@ impl Client {
         runtime.spawn(Arc::clone(&attachment).establish(
             config,
             rank,
-            Profile { device_blocks, extends_loads: extend_loads },
+            Profile { device_blocks, extends_loads: extend_loads, reads_need: device_blocks > 0 },
         ));
         Ok(Self {
             attachment,
@@ -166,6 +166,12 @@ impl Client {
     #[getter]
     fn wants_backing(&self) -> bool {
         self.attachment.client().is_some_and(NodeClient::wants_backing)
+    }
+
+    /// Whether, by that answer, backing gains so many hits that it is worth waiting for write-backs.
+    #[getter]
+    fn needs_backing(&self) -> bool {
+        self.attachment.client().is_some_and(NodeClient::needs_backing)
     }
 
     /// Promises to write these blocks back before the device evicts them, and when they are recalled. Never waits.

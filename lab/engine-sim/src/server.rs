@@ -115,7 +115,11 @@ impl EngineSim {
         let node = attach(&config, &files, &url).await?;
         if let Some(node) = &node {
             let device_blocks = u32::try_from(settings.limits.blocks).unwrap_or(u32::MAX);
-            node.set_profile(Profile { device_blocks, extends_loads: config.load_deadline.is_none() });
+            node.set_profile(Profile {
+                device_blocks,
+                extends_loads: config.load_deadline.is_none(),
+                reads_need: false,
+            });
             node.computes(settings.tokens_per_s());
         }
 

@@ -39,8 +39,9 @@ use crate::{
 ///
 /// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`], [`ServingQuery`] and [`Kind::LoadUsable`]; 4 adds
 /// [`Describe`], [`AnnouncePrompt`] and [`AnnounceResponse`]; 5 adds [`LoadAfter`]; 6 adds [`Profile`], [`Loading`]
-/// and the messages of [`Back`]ed blocks; 7 adds [`Lineage`], [`Checked`] and [`Verdicts`]; 8 adds [`AnnouncePrefill`].
-pub const VERSION: u16 = 8;
+/// and the messages of [`Back`]ed blocks; 7 adds [`Lineage`], [`Checked`] and [`Verdicts`]; 8 adds [`AnnouncePrefill`];
+/// 9 adds [`Profile::reads_need`] and [`LoadedAfter::needs_backing`].
+pub const VERSION: u16 = 9;
 
 /// Oldest version that engines of this release can work with.
 pub const OLDEST: u16 = 1;
@@ -310,6 +311,9 @@ pub struct LoadedAfter {
     /// Whether the engine should [`Back`] blocks.
     #[serde(with = "codec::appended")]
     pub wants_backing: bool,
+    /// Whether that gains so many hits that it is worth waiting for write-backs. Only with [`Profile::reads_need`].
+    #[serde(with = "codec::appended")]
+    pub needs_backing: bool,
 }
 
 /// What an engine, or a rank of one, says of itself after the welcome.
@@ -319,6 +323,9 @@ pub struct Profile {
     pub device_blocks: u32,
     /// The deadline of each of its loads counts from the last block that has arrived.
     pub extends_loads: bool,
+    /// It can read [`LoadedAfter::needs_backing`].
+    #[serde(with = "codec::appended")]
+    pub reads_need: bool,
 }
 
 /// Sent several times within each such deadline, so that the engine can tell a long load from a node that hangs.

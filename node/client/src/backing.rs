@@ -22,6 +22,7 @@ pub(crate) struct Backing {
     recalled: Mutex<Vec<BlockHash>>,
     has_recalled: Notify,
     pub(crate) is_wanted: AtomicBool,
+    pub(crate) is_needed: AtomicBool,
 }
 
 impl Backing {
@@ -50,6 +51,12 @@ impl NodeClient {
     #[must_use]
     pub fn wants_backing(&self) -> bool {
         self.state.backing.is_wanted.load(Ordering::Relaxed)
+    }
+
+    /// Whether, by that answer, backing gains so many hits that it is worth waiting for write-backs.
+    #[must_use]
+    pub fn needs_backing(&self) -> bool {
+        self.state.backing.is_needed.load(Ordering::Relaxed)
     }
 
     /// Promises to [write](Self::writing_back) these blocks of a prefix back before the device evicts them, and when they

@@ -182,7 +182,8 @@ impl NodeClient {
         };
         let request = LoadAfter { load: self.load_of(blocks, deadline), skip: u32::try_from(skip).unwrap_or(u32::MAX) };
         match link.load(&ToNode::LoadAfter(request), deadline).await {
-            Some(ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room, wants_backing })) => {
+            Some(ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room, wants_backing, needs_backing })) => {
+                self.state.backing.is_needed.store(needs_backing, Ordering::Relaxed);
                 self.state.backing.is_wanted.store(wants_backing, Ordering::Relaxed);
                 let hit = LoadedPrefix::new(&link, hit, blocks.len().saturating_sub(skip));
                 LoadedPrefix { stored: stored as usize, has_room, ..hit }

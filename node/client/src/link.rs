@@ -43,6 +43,9 @@ const WELCOME_WAIT: Duration = Duration::from_secs(10);
 /// Oldest version of the socket's protocol that has profiles and backed blocks.
 const PROFILE_SINCE: u16 = 6;
 
+/// Oldest version that has [`Profile::reads_need`].
+const NEED_SINCE: u16 = 9;
+
 /// State that outlives the link to a daemon, and is used for the next one.
 #[derive(Debug, Default)]
 pub(crate) struct ClientState {
@@ -211,7 +214,8 @@ impl Link {
 
     /// Reports what the engine is like, if it has said so.
     pub(crate) fn send_profile(&self) {
-        let profile = *self.state.profile.lock();
+        let mut profile = *self.state.profile.lock();
+        profile.reads_need &= self.version >= NEED_SINCE;
         if self.takes_profile() && profile != Profile::default() {
             self.send(&ToNode::Profile(profile));
         }

@@ -4,8 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_attach::parallel::{self, RANK_THREADS_MAX};
 use weft_attach::{
-    BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Reserve, ReservedBlock, SlotRef, ToEngine, ToNode, Touch,
+    BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Reserve, ReservedBlock, SlotRef, SlotWriter, ToEngine, ToNode, Touch,
 };
 use weft_numbers::Numbers;
 use weft_types::{BlockHash, Checksum, Owner};
@@ -16,7 +17,7 @@ use crate::order::is_out_of_order;
 /// Maximum number of blocks reserved at once: 256, so that many share a round trip, and a slow copy holds few slots.
 const BATCH_BLOCKS_MAX: usize = 256;
 
-/// Maximum number of bytes reserved at once: 64 MiB, some 10 ms of copying.
+/// Maximum number of bytes that a rank reserves at once: 64 MiB, some 10 ms of copying.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
 /// Number of bytes after which a store yields to other tasks: 1 MiB, a fraction of a millisecond. Yielding costs about
@@ -86,7 +87,8 @@ pub(crate) async fn store(
     deadline: Duration,
 ) -> Stored {
     let mut total = Stored::default();
-    let by_bytes = usize::try_from(BATCH_BYTES_MAX / link.region().geometry().slot_bytes).unwrap_or(usize::MAX);
+    let part = link.region().window();
+    let by_bytes = usize::try_from(BATCH_BYTES_MAX / (part.end - part.start).max(1)).unwrap_or(usize::MAX);
     let step = by_bytes.clamp(1, BATCH_BLOCKS_MAX);
     let fits = extend(link, blocks.len(), 0, || []);
     for start in (0..fits).step_by(step) {
@@ -159,33 +161,11 @@ async fn store_batch(
             }
         }
     }
-    if let Fill::Together(fill) = fill
-        && !fill(&mut writers.iter_mut().map(|(position, _, writer)| (*position, &mut **writer)).collect::<Vec<_>>())
-    {
-        done.refused += writers.len();
-        writers.clear();
-    }
-    let mut commit = Vec::with_capacity(writers.len());
-    let mut turn = 0;
-    for (position, slot, mut writer) in writers {
-        if let Fill::Each(fill) = fill {
-            fill(position, &mut writer);
-        }
-        if !numbers.are_finite(position, &writer) {
-            link.count_non_finite();
-            done.refused += 1;
-            break;
-        }
-        // If other ranks write the block, too, the node computes its checksum.
-        let checksum = if link.region().is_whole() { Checksum::of(&writer) } else { Checksum::from_u64(0) };
-        commit.push(CommitSlot { slot, checksum: Some(checksum) });
-        turn += writer.len();
-        drop(writer);
-        if turn >= TURN_BYTES {
-            turn = 0;
-            tokio::task::yield_now().await;
-        }
-    }
+    let checksums = write(link, &mut writers, fill, numbers).await;
+    done.refused += writers.len() - checksums.len();
+    let written = writers.into_iter().zip(checksums);
+    let commit: Vec<_> =
+        written.map(|((_, slot, _), checksum)| CommitSlot { slot, checksum: Some(checksum) }).collect();
     if commit.is_empty() {
         return Some(done);
     }
@@ -194,4 +174,48 @@ async fn store_batch(
     let ToEngine::Committed(committed) = answer.within(deadline).await? else { return None };
     done.stored = commit.len().min(committed.blocks as usize);
     Some(done)
+}
+
+/// Fills slots, each given with its position. Returns the checksums of the leading ones that may be committed.
+async fn write(
+    link: &Link,
+    writers: &mut [(usize, SlotRef, SlotWriter)],
+    fill: &mut Fill<'_>,
+    numbers: &Numbers,
+) -> Vec<Checksum> {
+    let is_whole = link.region().is_whole();
+    let check = |position: usize, bytes: &[u8]| {
+        // If other ranks write the block, too, the node computes its checksum.
+        numbers.are_finite(position, bytes).then(|| if is_whole { Checksum::of(bytes) } else { Checksum::from_u64(0) })
+    };
+    let mut slots: Vec<_> = writers.iter_mut().map(|(position, _, writer)| (*position, &mut **writer)).collect();
+    let mut checksums = Vec::with_capacity(slots.len());
+    match fill {
+        Fill::Together(fill) => {
+            if !fill(&mut slots) {
+                return checksums;
+            }
+            let slot_bytes = slots.first().map_or(0, |(_, bytes)| bytes.len());
+            let mut threads = vec![(); parallel::threads_for(slots.len(), slot_bytes, RANK_THREADS_MAX)];
+            let checked = parallel::map(&mut threads, slots.iter(), |(), (position, bytes)| check(*position, bytes));
+            checksums.extend(checked.into_iter().map_while(|checksum| checksum));
+        }
+        Fill::Each(fill) => {
+            let mut turn = 0;
+            for (position, bytes) in &mut slots {
+                fill(*position, bytes);
+                let Some(checksum) = check(*position, bytes) else { break };
+                checksums.push(checksum);
+                turn += bytes.len();
+                if turn >= TURN_BYTES {
+                    turn = 0;
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+    }
+    if checksums.len() < slots.len() {
+        link.count_non_finite();
+    }
+    checksums
 }

@@ -21,8 +21,9 @@ pub(super) enum Wanted {
     Run,
     /// The longest usable prefix.
     Usable,
-    /// That prefix, without so many leading blocks, which the engine has.
-    After(usize),
+    /// That prefix, without so many leading blocks, which the engine has. For `reads_need`, see
+    /// [`weft_attach::Profile`].
+    After { skip: usize, reads_need: bool },
 }
 
 /// A load that is not answered yet.
@@ -45,9 +46,13 @@ impl PendingLoad {
     /// Pins what is in host memory.
     pub(super) fn begin(arena: Arc<Arena>, load: Load, wanted: Wanted) -> Self {
         let begun = Instant::now();
-        let skipped = if let Wanted::After(blocks) = wanted { blocks.min(load.blocks.len()) } else { 0 };
+        let skipped = if let Wanted::After { skip, .. } = wanted { skip.min(load.blocks.len()) } else { 0 };
         arena.tier().link(&load.blocks);
         let rest = &load.blocks[skipped..];
+        // Its ranks then ask for the same blocks again, as a run.
+        if wanted != Wanted::Run {
+            arena.tier().note_prompt(rest);
+        }
         let search = match wanted != Wanted::Run && arena.contract().model_key.hit_rule().has_tails() {
             true => Search::WithTails(HitSearch::new(Arc::clone(&arena), rest.to_vec())),
             false => Search::Run(arena.pin_leading(rest).into_iter().map(|block| (block, Source::Host)).collect()),
@@ -118,7 +123,10 @@ impl PendingLoad {
         match wanted {
             Wanted::Run => ToEngine::Loaded(Loaded { blocks: hit.blocks }),
             Wanted::Usable => ToEngine::LoadedUsable(hit),
-            Wanted::After(_) => ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room, wants_backing }),
+            Wanted::After { reads_need, .. } => {
+                let needs_backing = reads_need && wants_backing && arena.tier().needs_backing();
+                ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room, wants_backing, needs_backing })
+            }
         }
     }
 }

@@ -106,6 +106,7 @@ impl Engine {
         count(&shared.metrics, &self.arena, &Hit::default(), 0);
         let mut before_first = Some(self.identity.introduced.clone().drop_guard());
         let mut device = None;
+        let mut reads_need = false;
         loop {
             let frame = frames.read().await?;
             let unexpected = || FrameError::Unexpected { kind: frame.kind };
@@ -116,6 +117,7 @@ impl Engine {
                 ToNode::WriteBack(reserve) => Some(self.write_back(shared, &reserve)),
                 ToNode::Profile(profile) => {
                     self.extends_loads.store(profile.extends_loads, Ordering::Relaxed);
+                    reads_need = profile.reads_need;
                     if profile.device_blocks > 0 && device.is_none() {
                         let recalled = shared.metrics.recalled_blocks.clone();
                         device = SessionDevice::add(&self.arena, profile.device_blocks, answers, recalled);
@@ -134,7 +136,7 @@ impl Engine {
                 ToNode::Load(load) => self.load(shared, load, Wanted::Run, frame.call, answers),
                 ToNode::LoadUsable(load) => self.load(shared, load, Wanted::Usable, frame.call, answers),
                 ToNode::LoadAfter(LoadAfter { load, skip }) => {
-                    self.load(shared, load, Wanted::After(skip as usize), frame.call, answers)
+                    self.load(shared, load, Wanted::After { skip: skip as usize, reads_need }, frame.call, answers)
                 }
                 ToNode::Describe(request) => {
                     Some(ToEngine::Described(shared.descriptions.answer(&self.reader, request)))
@@ -284,7 +286,7 @@ impl Engine {
         }
         let arena = Arc::clone(&self.arena);
         // Started here, so that it is done even if the answer is never awaited.
-        let sealing = spawn_blocking(move || done.whole.into_iter().for_each(|slot| arena.seal(slot)));
+        let sealing = spawn_blocking(move || arena.seal(&done.whole));
         let sealed = async move {
             drop(sealing.await);
             answer

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 use weft_attach::{
-    BorrowError, Region, RegionError, SlotIndex, SlotJournal, SlotReader, SlotRecord, SlotRef, SlotWriter,
+    BorrowError, Region, RegionError, SlotIndex, SlotJournal, SlotReader, SlotRecord, SlotRef, SlotWriter, parallel,
 };
 use weft_types::{BlockHash, Checksum, Contract, IndexKey, Owner};
 
@@ -24,6 +24,9 @@ const POPULATE_STEP_BYTES: u64 = 64 << 20;
 
 /// Slots that are cleared, or checked against the leases, per lock of the tier: some 0.2 ms at 50 ns each.
 const STEP_SLOTS: usize = 4_096;
+
+/// Threads that sum the blocks of one commit: 16 read about as fast as the links of eight GPUs write.
+const SEALING_THREADS_MAX: usize = 16;
 
 /// A shared memory region and the tier that tracks its slots.
 pub struct Arena {
@@ -340,11 +343,14 @@ impl Arena {
         Some(is_sound)
     }
 
-    /// Commits a block of which engines have written all parts, with a checksum made in one pass over its bytes. Blocks
-    /// the thread.
-    pub fn seal(self: &Arc<Self>, whole: SlotRef) {
-        if let Some(mut slot) = self.writer(Reservation::Granted(whole)) {
-            let checksum = Checksum::of(slot.bytes_mut());
+    /// Commits blocks of which engines have written all parts, in this order. Blocks the thread while several make their
+    /// checksums.
+    pub fn seal(self: &Arc<Self>, whole: &[SlotRef]) {
+        let mut slots: Vec<_> = whole.iter().filter_map(|slot| self.writer(Reservation::Granted(*slot))).collect();
+        let block_bytes = self.region.geometry().block_bytes as usize;
+        let mut threads = vec![(); parallel::threads_for(slots.len(), block_bytes, SEALING_THREADS_MAX)];
+        let checksums = parallel::map(&mut threads, slots.iter_mut(), |(), slot| Checksum::of(slot.bytes_mut()));
+        for (slot, checksum) in slots.into_iter().zip(checksums) {
             drop(slot.commit(checksum));
         }
     }
@@ -545,6 +551,25 @@ mod tests {
         drop(tail);
         assert!(arena.reserve(Owner::NOBODY, &[hash(4)])[0].is_some());
         assert!(arena.pin(&hash(1)).is_none(), "evicted once the last reader was gone");
+    }
+
+    #[test]
+    fn each_block_that_is_sealed_with_others_gets_its_own_checksum() {
+        let size = ByteSize::from_mib(24);
+        let region = Region::create("weft-test", Geometry::fit(BLOCK_BYTES, 24 << 20).unwrap()).unwrap();
+        let arena = Arena::new(contract(), region, MemoryBudget::new(size).take(size).unwrap(), Box::new(|| ()));
+        Arena::populate(&Arc::downgrade(&arena), || true).unwrap();
+        let mut whole = Vec::new();
+        for byte in 0..8 {
+            let Reservation::Granted(at) = arena.tier().reserve(&hash(byte)) else { panic!("no slot") };
+            arena.region().write(at.slot).unwrap().write_at(0, &[byte]).unwrap();
+            whole.push(at);
+        }
+        arena.seal(&whole);
+        for byte in 0..8 {
+            let pinned = arena.pin(&hash(byte)).unwrap();
+            assert_eq!(pinned.checksum(), Checksum::of(pinned.into_bytes().unwrap().as_ref()));
+        }
     }
 
     #[test]

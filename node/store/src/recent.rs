@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 /// Entries in a generation: 32,768, the blocks of twenty long prompts. At this limit, the older generation is forgotten.
-const GENERATION_MAX: usize = 1 << 15;
+pub(crate) const GENERATION_MAX: usize = 1 << 15;
 
 /// Values by the [names](weft_types::BlockHash::name) of blocks.
 #[derive(Debug, Default)]

@@ -7,6 +7,7 @@
 mod backed;
 mod claims;
 mod handover;
+mod horizon;
 mod leased;
 mod moves;
 mod notes;
@@ -29,6 +30,7 @@ use weft_types::{BlockHash, Checksum, IndexKey, Owner};
 use self::backed::Devices;
 pub use self::backed::{DeviceId, Recaller};
 use self::claims::Claim;
+use self::horizon::Horizon;
 pub use self::leased::LeasedKeys;
 use self::notes::Notes;
 pub use self::offers::Offer;
@@ -70,6 +72,7 @@ pub struct HostTier {
     parents: Recent<u64>,
     devices: Devices,
     spares: Spares,
+    horizon: Horizon,
     /// Number of loads, which wraps around.
     loads: u32,
     /// Complete blocks that wait for the tier below.
@@ -264,6 +267,7 @@ impl HostTier {
             parents: Recent::default(),
             devices: Devices::default(),
             spares: Spares::new(slots),
+            horizon: Horizon::new(slots),
             loads: 0,
             waiting: 0,
             settled_at: 0,
@@ -368,6 +372,7 @@ impl HostTier {
         self.owned.insert(account, at);
         self.review(at);
         self.policy.insert(at, &block);
+        self.horizon.touch(at);
         if self.awaited.take(block.name()).is_some() {
             self.note_use(at);
         }
@@ -473,6 +478,7 @@ impl HostTier {
 
     fn touch_slot(&mut self, slot: SlotIndex) {
         self.policy.touch(slot);
+        self.horizon.touch(slot);
         self.new_since_look += 1;
         let account = self.slots[slot.index()].account;
         self.owned.touch(account, slot, self.held.evicted);
@@ -628,8 +634,8 @@ impl HostTier {
             self.fresh += 1;
             return Some(SlotIndex(self.fresh - 1));
         }
-        if let Some(spare) = self.spare_slot() {
-            self.evict(spare);
+        if let Some(ceded) = self.ceded_slot() {
+            self.evict(ceded);
             return self.free.pop();
         }
         // Nothing can be evicted. The policy would search all slots to find that out.
@@ -638,7 +644,7 @@ impl HostTier {
         }
         let slots = &self.slots;
         let victim = self.policy.victim(&|slot| slots[slot.index()].is_evictable())?;
-        let victim = self.fair_victim(victim, account);
+        let victim = self.mirror_in_place_of(victim).unwrap_or_else(|| self.fair_victim(victim, account));
         self.evict(victim);
         self.free.pop()
     }
@@ -652,6 +658,7 @@ impl HostTier {
             return;
         }
         self.policy.evict(victim);
+        self.note_eviction(victim);
         self.count_lifetime(&kept);
         self.drop_complete(victim, &kept);
         self.held.evicted += 1;

@@ -28,7 +28,7 @@ impl Pressed {
         config.host_memory = ByteSize::from_mib(2);
         let node = Node::bind(config, &telemetry).await.unwrap();
         let engine = fleet.engine(0, "e0").await;
-        engine.set_profile(Profile { device_blocks: 512, extends_loads: true });
+        engine.set_profile(Profile { device_blocks: 512, extends_loads: true, reads_need: true });
         let blocks = prefix(0..100);
         store(&engine, &prefix(1000..1412)).await;
         store(&engine, &blocks).await;
@@ -60,6 +60,19 @@ async fn another_engine_and_a_peer_get_them() {
     let _peer = pressed.fleet.node(1).await;
     load(&pressed.fleet.engine(1, "e1").await, &pressed.blocks, LoadSource::Peer).await;
     assert_eq!(metric(&pressed.telemetry, "weft_node_recalled_blocks_total", ""), 100.0);
+}
+
+#[tokio::test]
+async fn only_an_engine_that_can_read_it_is_told_that_backing_is_needed() {
+    let pressed = Pressed::new().await;
+    let earlier = pressed.fleet.engine(0, "of-an-earlier-release").await;
+    for engine in [&earlier, &pressed.engine, &earlier] {
+        for blocks in [prefix(1000..1412), prefix(2000..2100)] {
+            drop(engine.load_after(&blocks, 0, DEADLINE).await);
+        }
+    }
+    assert_eq!([&earlier, &pressed.engine].map(NodeClient::wants_backing), [true, true]);
+    assert_eq!([&earlier, &pressed.engine].map(NodeClient::needs_backing), [false, true]);
 }
 
 #[tokio::test]

@@ -228,10 +228,16 @@ fn the_rest_of_a_prompt() {
     to_node(&ToNode::LoadAfter(LoadAfter { load, skip: 1 }), 32, &golden);
     let blocks = vec![LoadedSlot { slot: slot(5, 6), source: Source::Host }];
     let hit = LoadedUsable { blocks, tails: Vec::new(), matched: 2 };
+    let loaded = LoadedAfter { hit, stored: 3, has_room: true, wants_backing: true, needs_backing: false };
     to_engine(
-        &ToEngine::LoadedAfter(LoadedAfter { hit, stored: 3, has_room: true, wants_backing: true }),
+        &ToEngine::LoadedAfter(loaded.clone()),
         33,
         "01 050600 00 02  03 01 01 -- a usable prefix, stored, room, backing",
+    );
+    to_engine(
+        &ToEngine::LoadedAfter(LoadedAfter { needs_backing: true, ..loaded }),
+        33,
+        "01 050600 00 02  03 01 01 01",
     );
 }
 
@@ -277,7 +283,9 @@ proptest::proptest! {
 
 #[test]
 fn long_loads_and_backed_blocks() {
-    to_node(&ToNode::Profile(Profile { device_blocks: 9, extends_loads: true }), 34, "09 01 -- blocks, extends");
+    let profile = Profile { device_blocks: 9, extends_loads: true, reads_need: false };
+    to_node(&ToNode::Profile(profile), 34, "09 01 -- blocks, extends");
+    to_node(&ToNode::Profile(Profile { reads_need: true, ..profile }), 34, "09 01 01");
     to_engine(&ToEngine::Loading(Loading {}), 35, "");
     let blocks = || vec![hash(0x11)];
     let owner = Owner::from_bytes([0xbb; 8]);

@@ -23,17 +23,21 @@ struct Daemon {
 
 impl Daemon {
     fn with_engine() -> (Arc<Link>, Self) {
-        Self::with_slots_of(4096)
+        Self::with_blocks_of(100)
     }
 
-    fn with_slots_of(slot_bytes: u64) -> (Arc<Link>, Self) {
-        let geometry = Geometry { block_bytes: 100, slot_bytes, slots: 8 };
+    fn with_blocks_of(block_bytes: u64) -> (Arc<Link>, Self) {
+        Self::of_version(VERSION, block_bytes)
+    }
+
+    fn of_version(version: u16, block_bytes: u64) -> (Arc<Link>, Self) {
+        let geometry = Geometry { block_bytes, slot_bytes: block_bytes.next_multiple_of(4096), slots: 8 };
         let region = Region::create("weft-test", geometry).unwrap();
         let writable = region.writable().unwrap().try_clone_to_owned().unwrap();
         let opened = Region::open(geometry, &writable, &region.readable().unwrap()).unwrap();
         let node = "node".parse().unwrap();
         let incarnation = Incarnation::new(1);
-        let welcome = Welcome { version: VERSION, node, incarnation, attachment: AttachmentId(1), geometry };
+        let welcome = Welcome { version, node, incarnation, attachment: AttachmentId(1), geometry };
         let (here, there) = UnixStream::pair().unwrap();
         let link = Link::begin(&Arc::default(), split(there).unwrap(), welcome, opened);
         let (read, write) = split(here).unwrap();
@@ -134,7 +138,7 @@ async fn no_more_is_stored_than_was_committed_whatever_the_daemon_says() {
 #[tokio::test]
 async fn a_prompt_that_is_longer_than_the_memory_keeps_its_front() {
     // Two blocks per batch.
-    let (link, mut daemon) = Daemon::with_slots_of(32 << 20);
+    let (link, mut daemon) = Daemon::with_blocks_of(32 << 20);
     let blocks: Vec<_> = (0..10).map(|byte| BlockHash::from_bytes([byte; 32])).collect();
     let mut fill = |_, slot: &mut [u8]| slot.fill(1);
     let mut fill = Fill::Each(&mut fill);
@@ -256,4 +260,15 @@ async fn an_extended_load_outlasts_its_deadline_only_while_the_daemon_shows_life
         tokio::join!(link.load(&request, DEADLINE), serving).0.is_some()
     };
     assert_eq!(tokio::join!(load(true, true), load(true, false), load(false, true)), (true, false, false));
+}
+
+#[tokio::test]
+async fn a_daemon_of_an_earlier_release_gets_a_profile_that_it_can_read() {
+    let profile = Profile { device_blocks: 9, extends_loads: true, reads_need: true };
+    for (version, reads_need) in [(8, false), (9, true)] {
+        let (link, mut daemon) = Daemon::of_version(version, 4096);
+        *link.state.profile.lock() = profile;
+        link.send_profile();
+        assert_eq!(daemon.receive().await.0, ToNode::Profile(Profile { reads_need, ..profile }));
+    }
 }

@@ -60,6 +60,11 @@ impl Lists {
         self.slot(self.links[self.ends(list) as usize].newer)
     }
 
+    /// The newest slot of a list.
+    pub(crate) fn newest(&self, list: usize) -> Option<SlotIndex> {
+        self.slot(self.links[self.ends(list) as usize].older)
+    }
+
     /// The next newer slot in the same list.
     pub(crate) fn newer(&self, slot: SlotIndex) -> Option<SlotIndex> {
         self.slot(self.links[slot.index()].newer)

@@ -166,6 +166,7 @@ impl HostTier {
     fn make_recent(&mut self, block: &BlockHash) {
         if let Some((backed, slot)) = self.devices.get(block).zip(self.find_complete(block)) {
             self.policy.restore(slot, backed.standing);
+            self.horizon.touch(slot);
             self.owned.touch(self.slots[slot.index()].account, slot, self.held.evicted);
         }
     }

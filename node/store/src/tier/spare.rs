@@ -1,5 +1,5 @@
-//! Slots whose blocks the cluster has elsewhere. They make room before the eviction policy is asked: first blocks that are
-//! *ceded* to the node which has fetched them, then *mirrors* of [backed](super::backed) ones.
+//! Slots whose blocks the cluster has elsewhere. Blocks that are *ceded* to the node which has fetched them make room
+//! first. *Mirrors* of [backed](super::backed) blocks do so after [cold](super::horizon) blocks, and before all others.
 //!
 //! Only a source cedes, and only until its own engines use the block again. So one copy stays, and one more for each
 //! further host that keeps using it.
@@ -61,11 +61,19 @@ impl HostTier {
         }
     }
 
-    /// The spare slot that makes room next.
-    pub(super) fn spare_slot(&self) -> Option<SlotIndex> {
-        let Spares { lists, mirrors, .. } = &self.spares;
-        let mirror = || lists.oldest(Kind::Mirror as usize).filter(|_| *mirrors > self.mirrors_kept());
-        lists.oldest(Kind::Ceded as usize).or_else(mirror)
+    /// The ceded block that makes room next.
+    pub(super) fn ceded_slot(&self) -> Option<SlotIndex> {
+        self.spares.lists.oldest(Kind::Ceded as usize)
+    }
+
+    /// The mirror that makes room for the block which the policy would evict, if that is worth a write-back. The newest
+    /// one stays on its device longest, and so gives the most room for it.
+    pub(super) fn mirror_in_place_of(&self, victim: SlotIndex) -> Option<SlotIndex> {
+        if self.spares.contains(victim) {
+            return Some(victim);
+        }
+        let newest = self.spares.lists.newest(Kind::Mirror as usize)?;
+        (self.spares.mirrors > self.mirrors_kept() && !self.horizon.is_cold(victim)).then_some(newest)
     }
 
     pub(super) fn review_spare_of(&mut self, block: &BlockHash) {
