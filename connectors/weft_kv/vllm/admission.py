@@ -22,6 +22,7 @@ class Admission:
     def __init__(self, config: VllmConfig, queue: RequestQueue, loading: Collection[Request]) -> None:
         self._queue = queue
         self._loading = loading
+        self._places = config.scheduler_config.max_num_seqs
         self._keeps_places = not versions.loads_ahead(config)
         self._adapter_slots = config.lora_config.max_loras if config.lora_config else 0
         self._deferred = 0
@@ -50,6 +51,10 @@ class Admission:
     def defer(self) -> None:
         """The last admitted request has to wait for a lookup, or for another's load."""
         self._deferred += 1
+
+    def close(self) -> None:
+        """No further request gets pages in this step, so vLLM need not look for the hit of each."""
+        self._queue.reserve(self._places)
 
     def end_step(self) -> None:
         """The step is scheduled."""

@@ -58,7 +58,8 @@ class BackedBlocks:
     @property
     def is_wanted(self) -> bool:
         """Whether further blocks should be backed. A node with ample memory has no use for that."""
-        return self._is_enabled and self._origins.client.wants_backing
+        client = self._origins.client
+        return self._is_enabled and client.wants_backing and self._held.save_budget.allows(is_needed=client.needs_backing)
 
     def add(self, transfers: Iterable[Transfer], owner: bytes, origin: Origin) -> None:
         """Back those of these blocks that vLLM has cached, and so no longer writes."""
@@ -76,6 +77,8 @@ class BackedBlocks:
                     for page in pages:
                         stale += takewhile(lambda other: not other.is_cached, self.by_page.get(page.block_id, ()))
                     added[slots[0]] = BackedBlock(transfer.section, block, slots, pages, names, owner, origin)
+        new_slots = sum(len(one.slots) for slot, one in added.items() if slot not in self.by_slot)
+        self._held.save_budget.reserve(new_slots * self._plan.ranks[0].slot_bytes)
         self._forget(stale)
         for one in added.values():
             self.by_slot.update(dict.fromkeys(one.slots, one))

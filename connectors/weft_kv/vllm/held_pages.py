@@ -20,6 +20,7 @@ from weft_kv.errors import call_all
 from weft_kv.vllm import free_pages
 from weft_kv.vllm.orders import LoadOrder, Orders, Outcome, Report, SaveOrder
 from weft_kv.vllm.request_queue import RequestQueue
+from weft_kv.vllm.save_budget import SaveBudget
 
 NEEDED_SECONDS_MAX: Final = 0.05
 """Longest that a save keeps pages for which the engine waits, beyond the time that copying should take."""
@@ -69,6 +70,7 @@ class HeldPages:
         """Requests that have pages for a load, until they run."""
         self.borrowed_pages = 0
         """Free pages that are being written back."""
+        self.save_budget = SaveBudget(SAVE_BYTES_PER_SECOND, time.monotonic)
 
     def offer(self, request: Request | None) -> None:
         """Name the request for whose load the engine may now allocate pages, so that it ends even if it is never ordered."""
@@ -103,6 +105,7 @@ class HeldPages:
         def end(outcomes: list[Outcome]) -> None:
             put_back()
             self.borrowed_pages -= borrowed
+            self.save_budget.record(max(outcomes, key=lambda one: one.seconds), is_reserved=order.is_write_back)
             ended(outcomes)
 
         order.number = self._add(_OpenOrder(end, pages, saved_bytes))

@@ -86,7 +86,8 @@ class Outcome:
     """Leading blocks of a load's first transfer that have arrived."""
     comparison: Comparison | None = None
     seconds: float = 0.0
-    """Time of a load's copies."""
+    """Time of its copies and comparisons, without waits for the engine."""
+    stored_bytes: int = 0
 
 
 @dataclass(slots=True)

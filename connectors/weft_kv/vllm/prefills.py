@@ -30,10 +30,10 @@ class Prefills:
         self._client = client
         self._waiting: dict[str, _Prefill] = {}
 
-    def add(self, request: Request, owner: bytes) -> None:
-        """A request has got pages."""
+    def add(self, request: Request, owner: bytes, waited_seconds: float) -> None:
+        """A request has got pages. Its wait for their write-back counts like the time of a load."""
         if not request.num_preemptions:
-            self._waiting.setdefault(request.request_id, _Prefill(request, owner))
+            self._waiting.setdefault(request.request_id, _Prefill(request, owner)).seconds += waited_seconds
 
     def add_load(self, request: Request, tokens: Counter[str], seconds: float) -> None:
         """A load has brought so many tokens from each tier."""

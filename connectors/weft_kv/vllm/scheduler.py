@@ -117,6 +117,8 @@ class SchedulerHalf:
             tokens = 0
         if tokens is not None and not self.write_backs.has_room(request, local_tokens, tokens):
             tokens = None
+            if self.write_backs.is_round_full:
+                self._admission.close()
         if tokens is None and probe is not None and not probe.hidden:
             self.probes.hide(probe)
         if tokens is None and not (tracked and tracked.awaits_probe):
@@ -132,7 +134,8 @@ class SchedulerHalf:
             self.held.release(request)
         tracked = self._requests.get(request.request_id)
         if self.probes.of(request) is None:
-            self._prefills.add(request, tracked.prefix.owner if tracked and tracked.prefix else b"")
+            owner = tracked.prefix.owner if tracked and tracked.prefix else b""
+            self._prefills.add(request, owner, self.write_backs.take_wait(request))
         if tracked is None:
             return
         found = self.lookups.take(request)
@@ -190,6 +193,7 @@ class SchedulerHalf:
         """A step has ended: report the engine's speed to the node, which loads no block that is computed sooner."""
         if (rate := self._speed.ends()) is not None:
             self.client.computes(rate)
+            self.held.save_budget.prefill_speed = rate / self._plan.block_tokens * self._plan.ranks[0].slot_bytes
         if self.held.is_overdue:
             logger.warning("weft: the ranks have not reported a load or a save for a minute, so all are ended")
             self.held.end_all(self._deadline)

@@ -135,12 +135,17 @@ class WorkerHalf:
         if permit.revoked:
             self._drop(order)
             return
-        outcome = Outcome(order.number)
+        outcome, stored = Outcome(order.number), self.counts["stored"]
         with self._attempt("save"):
+            self._pages.streams.wait_for(ready)
+            self._pages.streams.settle()
+            begun = time.monotonic()
             for transfer in order.compared:
-                outcome.comparison = self._compare(order, permit, transfer, ready)
+                outcome.comparison = self._compare(order, permit, transfer)
             # A tail is of no use without the blocks before it.
             outcome.is_done = all(self._store(order, permit, transfer, ready) for transfer in order.transfers)
+            outcome.seconds = time.monotonic() - begun
+            outcome.stored_bytes = (self.counts["stored"] - stored) * self._pages.plan.slot_bytes
         self.orders.end(outcome)
 
     def _drop(self, order: SaveOrder) -> None:
@@ -163,11 +168,10 @@ class WorkerHalf:
             self.counts["refused"] += done.refused
         return self.counts["refused"] == refused
 
-    def _compare(self, order: SaveOrder, permit: Permit, transfer: Transfer, ready: torch.cuda.Event | None) -> Comparison | None:
+    def _compare(self, order: SaveOrder, permit: Permit, transfer: Transfer) -> Comparison | None:
         lookup = self._lookup(order.owner, transfer)
         try:
             lookup.wait(self._lookup_deadline)
-            self._pages.streams.wait_for(ready)
             return self._comparator.compare(lookup, transfer, permit)
         finally:
             lookup.release()

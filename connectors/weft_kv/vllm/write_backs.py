@@ -65,6 +65,8 @@ class WriteBacks:
         self._at_risk: set[BackedBlock] = set()
         """Blocks whose pages running requests may take before a write-back would end."""
         self._waiting_since: dict[Request, float] = {}
+        self._last_wait: dict[Request, float] = {}
+        """Of the request about which ``has_room`` was asked last."""
         self._awaited_pages = 0
         """What the requests need that this step has put off."""
         self._awaited_hits: set[bytes] = set()
@@ -72,24 +74,35 @@ class WriteBacks:
 
     def has_room(self, request: Request, local_tokens: int, loaded_tokens: int) -> bool:
         """Whether a request can get pages, for its load and its first steps, without evicting a backed block."""
-        since = self._waiting_since.pop(request, None) or time.monotonic()
+        now = time.monotonic()
+        since = self._waiting_since.pop(request, now)
+        self._last_wait = {request: now - since}
         self._tokens_to_look = 0
         if not (self.backed.by_page or self._held.borrowed_pages):
             return True
         # Its own wait begins with its turn. One write-back for a whole burst would delay the first request like the last.
-        if self._awaited_pages >= self._round_pages:
+        if self.is_round_full:
             return False
         rest = request.num_tokens - local_tokens - loaded_tokens
         own = self._pages(loaded_tokens + min(rest, (ORDER_STEPS + 1) * self._step_tokens) + self._page_tokens)
         if not self._awaited_pages:
             hits = set(request.block_hashes[: local_tokens // self._pool.hash_block_size])
             copying_seconds = max(own, self._held.borrowed_pages) * self.backed.page_bytes / SAVE_BYTES_PER_SECOND
-            if time.monotonic() > since + self._deadline + copying_seconds or self._are_written_back(own, hits):
+            if now > since + self._deadline + copying_seconds or self._are_written_back(own, hits):
                 return True
             self._awaited_hits = hits
         self._waiting_since[request] = since
         self._awaited_pages += own
         return False
+
+    @property
+    def is_round_full(self) -> bool:
+        """Whether further requests have to wait for a later write-back than this step's."""
+        return self._awaited_pages >= self._round_pages
+
+    def take_wait(self, request: Request) -> float:
+        """Return the seconds that a request which now gets its pages has waited for write-backs."""
+        return self._last_wait.pop(request, 0.0)
 
     def forget(self, request: Request) -> None:
         """A request ends, and frees its pages."""
