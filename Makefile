@@ -39,6 +39,7 @@ TEST_TWINS = tests/twins/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 twins_of_classes = first=$(2); for version in $(VLLM); do \
 	SEEDS=$(1) FIRST_SEED=$$first $(TEST_TWINS) test_classes $(abspath $(VERSIONS))/$$version || status=1; first=$$((first + $(3))); done;
 TEST_WHOLE = tests/whole/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
+TEST_PACE = tests/pace/run.sh $(abspath $(ENGINES) $(BUILT)/debug $(VERSIONS)/$(lastword $(VLLM)))
 TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
 # Folder for ruff, mypy, cargo-deny, mdBook, lychee and, unless it is installed, nextest.
@@ -97,7 +98,7 @@ timed = @bash -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; t
 FAILED = target/failed-stages
 JUNIT = target/nextest/default/junit.xml
 
-.PHONY: whole stage-whole twins stage-twins build check rivals report engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
+.PHONY: pace stage-pace whole stage-whole twins stage-twins build check rivals report engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
@@ -138,7 +139,7 @@ test: setup fault-tools $(NEXTEST) ## run the tests of all crates, of the packag
 	$(MAKE) --no-print-directory stage-whole || status=1; \
 	echo "Testing the connectors and the chart, two stages at a time. Each shows its output when it ends ..."; \
 	$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync=target \
-		stage-versions stage-models stage-engines stage-twins stage-gpu stage-chart stage-interleavings || status=1; \
+		stage-versions stage-models stage-engines stage-twins stage-pace stage-gpu stage-chart stage-interleavings || status=1; \
 	tests/skips/report.sh $(SKIPS) || status=1; \
 	[ $$status = 0 ] || echo "Tests have failed: look for '***' above."; tests/failures.py $(JUNIT); sed 's/^/Failed: make /' $(FAILED); exit $$status
 
@@ -165,6 +166,9 @@ stage-versions: versions-tools
 stage-twins: versions-tools
 	$(call timed,twins,status=0; $(call twins_of_classes,12,0,0) exit $$status)
 
+stage-pace: versions-tools
+	$(call timed,pace,$(TEST_PACE) -m unittest -v)
+
 stage-gpu: versions-tools
 	$(call timed,gpu,$(TEST_GPU))
 
@@ -189,6 +193,9 @@ whole: build versions-tools ## test weft as installed: agents on `vllm serve` be
 twins: build versions-tools ## compare engines with weft and without under the same random calls and faults: vLLM's classes (SEEDS=…, or replay SEED=…), and whole engines
 	@status=0; $(if $(SEED),$(call twins_of_classes,1,$(SEED),0),$(call twins_of_classes,$(SEEDS),0,$(SEEDS)) \
 		for test in test_whole test_sglang_twins test_served; do $(TEST_TWINS) $$test || status=1; done;) exit $$status
+
+pace: build versions-tools ## measure agents on simulated GPUs, with vLLM's classes, the connector and a node (ARGS='--hosts 70b --memory 2.5')
+	@$(TEST_PACE) bench.py $(ARGS)
 
 measurements: setup versions-tools ## measure honest and faulty deviations of KV, the checksum of weights, and bytes a token (downloads two small models)
 	$(WEFT_FOR_TESTS) --lib

@@ -16,6 +16,7 @@ START_PROGRAMS = {"weft-cluster-tests", "weft-chaos"}
 """Crates whose tests need `make build`."""
 TARGETS = {
     "versions": ("connectors/", "tests/versions/"),
+    "build stage-pace": ("connectors/", "node/store/", "tests/pace/"),
     "build stage-twins": ("connectors/", "tests/twins/"),
     "chart": ("charts/", "tests/chart/"),
     "site": ("docs/",),
