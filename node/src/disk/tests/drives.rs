@@ -11,6 +11,17 @@ async fn spread(world: &World, blocks: &[BlockHash]) {
     world.lease.clear(|_| false);
 }
 
+/// Two drives with half of the blocks each. Written side by side, one may get far fewer: on a busy machine, it can seem slow.
+async fn halved(blocks: &[BlockHash]) -> World {
+    let folder = folder();
+    for (drive, half) in (0..).zip(blocks.chunks(blocks.len() / 2)) {
+        let world = World::on(&folder, &[drive]).await;
+        spread(&world, half).await;
+        world.end().await;
+    }
+    World::on(&folder, &[0, 1]).await
+}
+
 fn on_drive(world: &World, drive: usize, blocks: &[BlockHash]) -> Vec<BlockHash> {
     let tier = world.disk.drives[drive].tier().unwrap();
     blocks.iter().copied().filter(|block| tier.contains(block)).collect()
@@ -29,11 +40,10 @@ fn folder() -> Arc<TempDir> {
 
 #[tokio::test]
 async fn a_drive_that_fails_costs_only_its_own_blocks() {
-    let world = World::on(&folder(), &[0, 1]).await;
     let blocks = prefix(70);
-    spread(&world, &blocks[..60]).await;
+    let world = halved(&blocks[..60]).await;
     let [lost, mut kept] = [0, 1].map(|drive| on_drive(&world, drive, &blocks));
-    assert!(lost.len() >= 16 && kept.len() >= 16 && lost.len() + kept.len() == 60, "{} {}", lost.len(), kept.len());
+    assert_eq!((lost.len(), kept.len()), (30, 30));
     assert_eq!(listed(&world).len(), 60);
     world.devices[0].set_mode(FAILS);
     assert_eq!(world.load(&lost, LONG).await, 0);
