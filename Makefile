@@ -26,7 +26,7 @@ FUZZ_SECONDS ?= 60
 ENGINES ?= target/engines
 
 # Versions of vLLM that `make versions` tests: by default, the oldest and the newest that weft supports.
-VLLM ?= $(shell sed -n 's/^TESTED.*("\([^"]*\)".*"\([^"]*\)")$$/\1 \2/p' connectors/weft_kv/vllm/versions.py)
+VLLM ?= $(shell sed -n 's/^TESTED.*("\([^"]*\)".*"\([^"]*\)")$$/\1 \2/p' connectors/weft_kv/vllm/internals/versions.py)
 
 # Folder in which `make versions` keeps vLLM's classes.
 VERSIONS ?= target/versions

@@ -13,7 +13,7 @@ def _load(path):
     return module
 
 
-speed, misses = _load("vllm/speed.py"), _load("misses.py")
+speed, misses = _load("vllm/scheduler/speed.py"), _load("misses.py")
 
 
 class Speed(unittest.TestCase):

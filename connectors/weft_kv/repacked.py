@@ -19,17 +19,12 @@ from weft_kv.errors import logged
 
 logger = logging.getLogger("vllm.weft")
 
-HOOK: Final = "process_weights_after_loading"
-"""The method in which vLLM's quantisation methods repack a layer."""
-
 CHECKSUMS: Final[weakref.WeakKeyDictionary[torch.nn.Module, dict[str, str]]] = weakref.WeakKeyDictionary()
 """For each layer whose repacking was observed, the checksums of the matrices that left it."""
 
 
-@functools.cache
-def observe(method: type) -> None:
-    """Observe a quantisation method. If that fails for a layer, it is missing in ``CHECKSUMS``."""
-    repack: Callable[..., object] = getattr(method, HOOK)
+def observing(repack: Callable[..., object]) -> Callable[..., object]:
+    """Wrap the method that repacks a layer. If observing fails for one, it is missing in ``CHECKSUMS``."""
 
     @functools.wraps(repack)
     def observed(self: object, *args: Any, **kwargs: Any) -> object:  # noqa: ANN401 - as vLLM calls it
@@ -45,7 +40,7 @@ def observe(method: type) -> None:
                 CHECKSUMS[layer] = earlier | {name: checksum.of_tensors([(name, before[name])]) for name in gone}
         return result
 
-    setattr(method, HOOK, observed)
+    return observed
 
 
 def _matrices(layer: torch.nn.Module) -> dict[str, torch.Tensor]:

@@ -73,7 +73,7 @@ def spoil_a_byte(worker, rank: int) -> None:
     if worker.rank != rank:
         return
     import torch  # noqa: PLC0415
-    from weft_kv.vllm.device import DeviceCopies  # noqa: PLC0415
+    from weft_kv.vllm.worker.device import DeviceCopies  # noqa: PLC0415
 
     load = DeviceCopies.load
 
@@ -89,7 +89,7 @@ def spoil_a_byte(worker, rank: int) -> None:
 
 def load_less(worker, rank: int | None) -> None:
     """Makes this rank load all but the last block from now on. All other ranks load that one, too."""
-    from weft_kv.vllm.device import DeviceCopies  # noqa: PLC0415
+    from weft_kv.vllm.worker.device import DeviceCopies  # noqa: PLC0415
 
     def less(self, lookup, order, ready):
         tables = {group: table[: -len(table) // len(order.hashes)] for group, table in order.tables.items()}

@@ -14,15 +14,15 @@ from weft_kv import Contract
 from weft_kv.misses import Misses
 from weft_kv.settings import Settings
 from weft_kv.verification import Verifier
-from weft_kv.vllm.contract import ORDER
-from weft_kv.vllm.groups import Group
-from weft_kv.vllm.layers import Layer, RankCache, in_order
+from weft_kv.vllm.identity.contract import ORDER
+from weft_kv.vllm.internals.groups import Group
+from weft_kv.vllm.internals.layers import Layer, RankCache, in_order
 from weft_kv.vllm.offloading.lookups import Lookups
 from weft_kv.vllm.offloading.rows import Rows
 from weft_kv.vllm.orders import LoadOrder, SaveOrder, Transfer
-from weft_kv.vllm.pages import Pages
 from weft_kv.vllm.plan import make_plan
 from weft_kv.vllm.worker import WorkerHalf
+from weft_kv.vllm.worker.pages import Pages
 from weft_kv.withholding import Withholding
 
 from processes import await_that

@@ -15,7 +15,7 @@ from weft_kv import checksum, identity, verdicts
 from weft_kv.deviation import Nvfp4, ScaledLatent, deviation, deviations, tolerance
 from weft_kv.experts import MovableExperts
 from weft_kv.finite import KNOWN
-from weft_kv.vllm import loaded
+from weft_kv.vllm.internals import loaded
 
 
 class Checksum(unittest.TestCase):

@@ -33,7 +33,7 @@ def pause(llm) -> None:
 
 def selecting(backend: str):
     """vLLM has one backend for CPUs. On GPUs it selects one by the device."""
-    return lambda: mock.patch("weft_kv.vllm.devices._backends", lambda _: {backend}).start()
+    return lambda: mock.patch("weft_kv.vllm.internals.devices._backends", lambda _: {backend}).start()
 
 
 class Sharing(Fleet):

@@ -18,12 +18,12 @@ MATCHES, MISMATCHES = (f'weft_node_verifications_total{{result="{result}"}}' for
 def without_identity() -> None:
     """Have weft know settings, weights, adapters and media only as far as vLLM names them."""
     for name, blind in {
-        "configuration.settings_of": lambda _: {},
-        "configuration.former_settings_of": lambda _: {},
-        "loaded.former_weights_checksum": lambda _: "",
-        "loaded.weights_checksum": lambda _: "",
-        "loaded.adapter_checksums": lambda _, wanted: {one.lora_int_id: one.lora_name for one in wanted},
-        "media.digest_of": lambda feature: feature.identifier,
+        "identity.configuration.settings_of": lambda _: {},
+        "identity.configuration.former_settings_of": lambda _: {},
+        "internals.loaded.former_weights_checksum": lambda _: "",
+        "internals.loaded.weights_checksum": lambda _: "",
+        "internals.loaded.adapter_checksums": lambda _, wanted: {one.lora_int_id: one.lora_name for one in wanted},
+        "internals.media.digest_of": lambda feature: feature.identifier,
     }.items():
         mock.patch(f"weft_kv.vllm.{name}", blind).start()
 

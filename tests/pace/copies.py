@@ -9,7 +9,7 @@ from collections import Counter
 from types import SimpleNamespace
 
 from weft_kv._native import PageCopier
-from weft_kv.vllm.streams import Streams
+from weft_kv.vllm.worker.streams import Streams
 
 from device import PAGE_TOKENS, Device
 

@@ -17,8 +17,9 @@ import engine as classes
 # isort: split
 from node import PATIENCE, Node, await_that
 from weft_kv import attachment, log_to_stderr
-from weft_kv.vllm import held_pages, lookups, rank_orders, speed
-from weft_kv.vllm.device import TURN_BYTES
+from weft_kv.vllm.scheduler import held_pages, lookups, speed
+from weft_kv.vllm.worker import rank_orders
+from weft_kv.vllm.worker.device import TURN_BYTES
 
 from clock import ClockedThread
 from copies import LateCopier, LateStreams
@@ -46,22 +47,22 @@ def patches(device: Device) -> list:
 
     in_connector = {
         "connector.IDLE_WAIT": 0,
-        "device.PageCopier": partial(LateCopier, device),
-        "device.TURN_BYTES": int(TURN_BYTES * scale),
-        "device.handle_of": lambda event: event,
-        "held_pages.ORDER_SECONDS_MAX": math.inf,
-        "held_pages.SAVE_BYTES_PER_SECOND": held_pages.SAVE_BYTES_PER_SECOND * scale,
-        "held_pages.time": clock,
-        "lookups.LOOKUP_WAIT": 0,
-        "lookups.Lookups._begin": begin_and_wait,
-        "lookups.time": clock,
-        "pages.Streams": partial(LateStreams, device),
-        "rank_orders.RankOrders.stop": finish_and_stop,
+        "worker.device.PageCopier": partial(LateCopier, device),
+        "worker.device.TURN_BYTES": int(TURN_BYTES * scale),
+        "worker.device.handle_of": lambda event: event,
+        "scheduler.held_pages.ORDER_SECONDS_MAX": math.inf,
+        "scheduler.held_pages.SAVE_BYTES_PER_SECOND": held_pages.SAVE_BYTES_PER_SECOND * scale,
+        "scheduler.held_pages.time": clock,
+        "scheduler.lookups.LOOKUP_WAIT": 0,
+        "scheduler.lookups.Lookups._begin": begin_and_wait,
+        "scheduler.lookups.time": clock,
+        "worker.pages.Streams": partial(LateStreams, device),
+        "worker.rank_orders.RankOrders.stop": finish_and_stop,
         "worker.JobThread": lambda *_: ClockedThread(clock),
         "worker.LOOKUP_WAIT": RESPONSE_SECONDS,
         "worker.time": clock,
-        "write_backs.SAVE_BYTES_PER_SECOND": held_pages.SAVE_BYTES_PER_SECOND * scale,
-        "write_backs.time": clock,
+        "scheduler.write_backs.SAVE_BYTES_PER_SECOND": held_pages.SAVE_BYTES_PER_SECOND * scale,
+        "scheduler.write_backs.time": clock,
     }
     return [
         *(mock.patch(f"weft_kv.vllm.{name}", value) for name, value in in_connector.items()),

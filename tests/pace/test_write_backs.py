@@ -7,7 +7,7 @@ from unittest import mock
 import agents
 
 # isort: split
-from weft_kv.vllm.prefills import Prefills
+from weft_kv.vllm.scheduler.prefills import Prefills
 
 from hosts import HOSTS
 from serving import serving

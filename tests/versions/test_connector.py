@@ -59,7 +59,7 @@ class Connector(Fixture):
 
     def test_a_fault_turns_weft_off_and_operators_see_it(self):
         one = self.engine("one")
-        with mock.patch("weft_kv.vllm.scheduler.may_load", side_effect=AttributeError("no attribute 'renamed'")):
+        with mock.patch("weft_kv.vllm.scheduler.hits.may_load", side_effect=AttributeError("no attribute 'renamed'")):
             self.assertEqual(self.cached(one, PROMPT), 0)
         await_that("the node shows it", lambda: self.node.metric("weft_node_off_engines") == 1)
         self.assertRegex(self.node.log.read_text(), "endpoint=one reason=.*no attribute 'renamed'.*weft is tested with vLLM 0")

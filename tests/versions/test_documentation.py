@@ -4,7 +4,7 @@ import re
 import unittest
 from pathlib import Path
 
-from weft_kv.vllm.versions import TESTED, running
+from weft_kv.vllm.internals.versions import TESTED, running
 
 DOCUMENTATION = Path(__file__).parents[2] / "docs" / "engines.md"
 

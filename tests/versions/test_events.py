@@ -139,7 +139,7 @@ class Events(Fixture):
             self.cached(engine, PROMPT[:10])
 
         def fail(engine: Engine) -> None:
-            with mock.patch("weft_kv.vllm.scheduler.may_load", side_effect=AttributeError):
+            with mock.patch("weft_kv.vllm.scheduler.hits.may_load", side_effect=AttributeError):
                 self.cached(engine, PROMPT)
 
         def clear(engine: Engine) -> None:

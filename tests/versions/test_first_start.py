@@ -8,7 +8,7 @@ import unittest
 from unittest import mock
 
 from weft_kv import endpoint
-from weft_kv.vllm.contract import derive
+from weft_kv.vllm.identity.contract import derive
 from weft_kv.vllm.names import address_of, placed
 
 from fixture import Fixture

@@ -12,9 +12,10 @@ import torch
 from vllm.config import KVTransferConfig
 from vllm.v1.attention.backend import AttentionBackend
 from weft_kv import plugin, staging
-from weft_kv.vllm import device, layers, pages
-from weft_kv.vllm.pages import Pages
-from weft_kv.vllm.streams import Streams
+from weft_kv.vllm.internals import layers
+from weft_kv.vllm.worker import device, pages
+from weft_kv.vllm.worker.pages import Pages
+from weft_kv.vllm.worker.streams import Streams
 
 from engine import BLOCK, NAMES, Worker
 from fixture import Fixture
@@ -161,7 +162,7 @@ class OnGpu(Fixture):
             return copy_now(to, source)
 
         one, two = (self.engine(name, device_copies=False) for name in ("one", "two"))
-        no_copier = mock.patch("weft_kv.vllm.rows.GpuCopier", side_effect=AssertionError)
+        no_copier = mock.patch("weft_kv.vllm.worker.rows.GpuCopier", side_effect=AssertionError)
         with no_copier, mock.patch.object(torch.Tensor, "copy_", copy_):
             self.assertEqual(self.cached(one, PROMPT), 0)
             self.assertEqual(self.cached(two, PROMPT), LOADED)
@@ -215,7 +216,7 @@ class Layout(Fixture):
             return ["LBHNC", "BLHNC"]
 
         with (
-            mock.patch("weft_kv.vllm.layout.current_platform", SimpleNamespace(is_cuda=lambda: True)),
+            mock.patch("weft_kv.vllm.internals.layout.current_platform", SimpleNamespace(is_cuda=lambda: True)),
             mock.patch.object(Worker, "get_supported_kv_cache_layouts", layouts),
         ):
             return self.start(transfer).worker.config.cache_config.kv_cache_layout

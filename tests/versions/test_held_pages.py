@@ -5,8 +5,8 @@ import time
 import unittest
 from unittest import mock
 
-from weft_kv.vllm.device import DeviceCopies
-from weft_kv.vllm.rank_orders import RankOrders
+from weft_kv.vllm.worker.device import DeviceCopies
+from weft_kv.vllm.worker.rank_orders import RankOrders
 
 from engine import BLOCK, Engine
 from fixture import Fixture
@@ -124,7 +124,7 @@ class HeldPages(Fixture):
         engine = self.stored(max_num_seqs=1)
         engine.add([7], 1000)
         request = engine.core.scheduler.requests[engine.step() or engine.add(PROMPT)]
-        lookups = engine.core.scheduler.connector._scheduler.lookups  # noqa: SLF001
+        lookups = engine.core.scheduler.connector._scheduler.hits.lookups  # noqa: SLF001
         await_that("its blocks are pinned", lambda: self.node.metric(HITS))
         engine.step()
         self.assertTrue(lookups.may_hit(request))
@@ -142,7 +142,10 @@ class HeldPages(Fixture):
 
     def test_an_order_whose_report_is_lost_ends(self):
         engine = self.stored()
-        with mock.patch.object(RankOrders, "take", return_value=[]), mock.patch("weft_kv.vllm.held_pages.ORDER_SECONDS_MAX", 0.1):
+        with (
+            mock.patch.object(RankOrders, "take", return_value=[]),
+            mock.patch("weft_kv.vllm.scheduler.held_pages.ORDER_SECONDS_MAX", 0.1),
+        ):
             generate(engine, [PROMPT])
 
     def test_copies_that_keep_failing_turn_weft_off(self):

@@ -71,7 +71,7 @@ class Hooks(Fixture):
     def test_a_request_whose_load_cannot_be_ordered_is_computed(self):
         one, two = self.engine("one"), self.engine("two")
         self.cached(one, PROMPT)
-        with mock.patch("weft_kv.vllm.loads.PagedPrefix", side_effect=AttributeError("renamed")):
+        with mock.patch("weft_kv.vllm.scheduler.loads.PagedPrefix", side_effect=AttributeError("renamed")):
             self.cached(two, PROMPT)
         self.assertEqual(two.answers, one.answers)
 

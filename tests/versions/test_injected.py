@@ -9,7 +9,7 @@ from vllm.config import KVTransferConfig
 from vllm.engine.arg_utils import EngineArgs
 from weft_kv import endpoint
 from weft_kv.injected import start
-from weft_kv.vllm import versions
+from weft_kv.vllm.internals import versions
 
 from fixture import Fixture
 from node import await_that

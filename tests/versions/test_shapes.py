@@ -31,10 +31,12 @@ class Shapes(Fixture):
 
     def check(self, shape: Shape):
         use_stand_in(self)
-        self.enterContext(mock.patch("weft_kv.vllm.rows.Rows", side_effect=AssertionError("torch copies to the host")))
+        self.enterContext(mock.patch("weft_kv.vllm.worker.rows.Rows", side_effect=AssertionError("torch copies to the host")))
         if all(layer.kind != "attention" for layer in shape.layers):
             # Their pages are contiguous in any layout.
-            self.enterContext(mock.patch("weft_kv.vllm.pages.Pages._parts", side_effect=AssertionError("torch gathers pages")))
+            self.enterContext(
+                mock.patch("weft_kv.vllm.worker.pages.Pages._parts", side_effect=AssertionError("torch gathers pages"))
+            )
         nodes = [Node(self.folder / f"host-{number}", "256MiB") for number in range(shape.hosts)]
         for node in nodes:
             self.addCleanup(node.stop)

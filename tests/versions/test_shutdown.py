@@ -9,7 +9,7 @@ import zmq.asyncio
 from vllm.v1.engine.core import EngineCoreProc
 from vllm.v1.engine.core_client import AsyncMPClient, BackgroundResources, EngineDeadError
 from vllm.v1.executor.multiproc_executor import WorkerProc
-from weft_kv import shutdown
+from weft_kv.vllm.internals import shutdown
 
 
 class Server(unittest.IsolatedAsyncioTestCase):

@@ -3,15 +3,16 @@
 import signal
 from unittest import mock
 
-from weft_kv.vllm.device import DeviceCopies
+from weft_kv.vllm.worker.device import DeviceCopies
 
 from fixture import Fixture
 from node import await_that
 from test_held_pages import PATIENT, generate
 from test_write_back import DEVICE, prompt
 
-PARTS = """rank_orders.RankOrders.stop worker.WorkerHalf.save probes.Probes.abort_all lookups.Lookups.release_all
-write_backs.WriteBacks.order_all backed_blocks.BackedBlocks._withdraw held_pages.HeldPages.record""".split()  # noqa: SIM905
+PARTS = """worker.rank_orders.RankOrders.stop worker.WorkerHalf.save verification.probes.Probes.abort_all
+scheduler.lookups.Lookups.release_all scheduler.write_backs.WriteBacks.order_all scheduler.backed_blocks.BackedBlocks._withdraw
+scheduler.held_pages.HeldPages.record""".split()  # noqa: SIM905
 
 
 def broken(*_args, **_kwargs):

@@ -3,6 +3,7 @@
 import importlib
 import sys
 import unittest
+from types import SimpleNamespace
 from unittest import mock
 
 from vllm.v1 import kv_cache_interface
@@ -18,7 +19,7 @@ def import_without(name: str):
     others = {path: module for path, module in sys.modules.items() if not path.startswith("weft_kv.vllm")}
     with mock.patch.dict(sys.modules, others, clear=True), mock.patch.object(kv_cache_interface, name):
         delattr(kv_cache_interface, name)
-        return importlib.import_module("weft_kv.vllm")
+        return SimpleNamespace(WeftConnector=importlib.import_module("weft_kv.vllm").WeftConnector)
 
 
 class Unknown(Fixture):

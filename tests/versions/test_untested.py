@@ -2,8 +2,8 @@
 
 from unittest import mock
 
-from weft_kv.vllm import free_pages, versions
-from weft_kv.vllm.request_queue import RequestQueue
+from weft_kv.vllm.internals import free_pages, versions
+from weft_kv.vllm.internals.request_queue import RequestQueue
 
 from fixture import Fixture
 from node import await_that

@@ -51,8 +51,8 @@ class Weights(Fixture):
     def test_calls_in_every_step_do_not_have_the_weights_read_in_every_step(self):
         one = self.engine("one")
         with (
-            mock.patch("weft_kv.vllm.weights.BURST_SECONDS", 0),
-            mock.patch("weft_kv.vllm.weights.TIME_SHARE", 1e-9),
+            mock.patch("weft_kv.vllm.identity.weights.BURST_SECONDS", 0),
+            mock.patch("weft_kv.vllm.identity.weights.TIME_SHARE", 1e-9),
             mock.patch.object(one.worker, "get_model", wraps=one.worker.get_model) as read,
         ):
             for _ in range(3):

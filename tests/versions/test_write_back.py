@@ -6,7 +6,7 @@ import time
 from unittest import mock
 
 from vllm.v1.engine.core import EngineCore
-from weft_kv.vllm.device import DeviceCopies
+from weft_kv.vllm.worker.device import DeviceCopies
 
 from fixture import Fixture
 from node import await_that

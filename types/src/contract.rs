@@ -150,7 +150,7 @@ impl Contract {
     /// own, which are unknown here, so `parts` is empty.
     pub fn further_hosts(&self) -> impl Iterator<Item = Self> {
         /// How layouts identify the first host, followed by the number of hosts, as written by
-        /// `connectors/weft_kv/vllm/contract.py`.
+        /// `connectors/weft_kv/vllm/identity/contract.py`.
         const FIRST: &str = ":host0of";
         let layout = &self.model_key.layout;
         let hosts = layout.split_once(FIRST).and_then(|(_, rest)| rest.split(':').next()?.parse::<u8>().ok());

@@ -11,6 +11,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from weft_kv.injected.start import Start
+from weft_kv.vllm import names
+from weft_kv.vllm.internals import versions
 
 logger = logging.getLogger("vllm.weft")
 
@@ -27,7 +29,7 @@ def configure(start: Start, arguments: Any, create: Callable[[], Any]) -> Any:  
     if given.get("kv_offloading_size") is not None:
         reason = "--kv-offloading-size replaces all other connectors: leave it out, and give that memory to weft"
     else:
-        reason = _why_unsupported() or start.begin(hosts=given.get("nnodes", 1))
+        reason = versions.why_too_old() or start.begin(hosts=given.get("nnodes", 1))
     if not reason:
         try:
             arguments.kv_transfer_config = _with_weft(transfer, start.settings)
@@ -42,21 +44,11 @@ def configure(start: Start, arguments: Any, create: Callable[[], Any]) -> Any:  
             return config
     config = create()
     try:
-        from weft_kv.vllm import names  # noqa: PLC0415 - it imports much of vLLM
-
         models = [] if given.get("node_rank") or "--headless" in sys.argv else names.served_names(config)
         start.leave_out(logger, reason, names.address_of(sys.argv), models)
     except Exception:
         logger.exception("weft is off, and the engine runs without it: %s", reason)
     return config
-
-
-def _why_unsupported() -> str:
-    try:
-        from weft_kv.vllm import versions  # noqa: PLC0415 - it imports much of vLLM
-    except Exception as error:
-        return f"weft_kv does not know this version of vLLM ({type(error).__name__}: {error})"
-    return versions.why_too_old()
 
 
 def _with_weft(given: Any, settings: Mapping[str, Any]) -> Any:  # noqa: ANN401 - vLLM's

@@ -19,29 +19,26 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     SupportsHMA,
 )
 
-from weft_kv import endpoint, shutdown
+from weft_kv import endpoint
 from weft_kv.errors import logged
 from weft_kv.injected.start import unmark
 from weft_kv.settings import Settings
-from weft_kv.vllm import idle, layout, names, start, versions
-from weft_kv.vllm.core import Core, RankError
-from weft_kv.vllm.hooks import hook
+from weft_kv.vllm import idle, names, start
+from weft_kv.vllm.internals import layout, shutdown, versions
+from weft_kv.vllm.internals.core import Core, RankError
+from weft_kv.vllm.internals.hooks import hook
 from weft_kv.vllm.metrics import HitMetrics, HitStats
 from weft_kv.vllm.orders import Orders, Report
+from weft_kv.vllm.worker.rank import Rank
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     import torch
-    from vllm.distributed.kv_events import KVCacheEvent
     from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorMetadata
-    from vllm.forward_context import ForwardContext
-    from vllm.v1.attention.backend import AttentionMetadata
-    from vllm.v1.core.kv_cache_manager import KVCacheBlocks, KVCacheManager
-    from vllm.v1.core.sched.output import SchedulerOutput
     from vllm.v1.outputs import KVConnectorOutput
-    from vllm.v1.request import Request
 
+    from weft_kv.vllm.internals.objects import Request, SchedulerOutput
     from weft_kv.vllm.scheduler import SchedulerHalf
     from weft_kv.vllm.worker import WorkerHalf
 
@@ -62,7 +59,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     def __init__(self, *args: Any, **kwargs: Any) -> None:  # noqa: ANN401 - as this version of vLLM has them
         super().__init__(*args, **kwargs)
         self._scheduler: SchedulerHalf | None = None
-        self._rank: start.Rank | None = None
+        self._rank: Rank | None = None
         self._core: Core | None = None
         self._given = self._kv_transfer_config.kv_connector_extra_config
         """The user's settings; once the engine has started, with its name and URL."""
@@ -143,7 +140,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     # Scheduler side.
 
     @hook()
-    def bind_kv_cache_manager(self, kv_cache_manager: KVCacheManager) -> None:
+    def bind_kv_cache_manager(self, kv_cache_manager: object) -> None:
         """The KV cache is allocated, and all ranks have registered it. Weft serves the engine only if each can load and save."""
         unmark()
         self._core = Core()
@@ -176,9 +173,8 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
             message = "vLLM has not called bind_kv_cache_manager"
             raise RuntimeError(message)
         if not start.is_one_of_several(self._core, self._vllm_config):
-            # With any connector, vLLM keeps freed pages while a step is queued, and cannot reset its cache meanwhile. That only
-            # protects them from unordered loads.
-            self._core.scheduler.defer_block_free = False
+            # Weft's loads wait for the steps that are queued. Those of other connectors may not.
+            self._core.free_pages_at_once()
         if half := self._active:
             half.queue.check()
             self._core.before_steps(self._add_probes)
@@ -186,17 +182,17 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     @hook()
     def _add_probes(self) -> None:
         if half := self._active:
-            half.probes.before_step()
+            half.hidden.before_step()
 
     @hook()
     def _abort_probes(self) -> None:
         if self._scheduler is not None:
-            self._scheduler.probes.abort_all()
+            self._scheduler.hidden.abort_all()
 
     @hook(lambda: False)
     def may_load_async(self, request: Request) -> bool:
         """Whether a request that waits may get blocks from the node."""
-        return self._active is not None and self._active.lookups.may_hit(request)
+        return self._active is not None and self._active.hits.lookups.may_hit(request)
 
     @hook(lambda: (0, False))
     def get_num_new_matched_tokens(self, request: Request, num_computed_tokens: int) -> tuple[int | None, bool]:
@@ -205,7 +201,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         return tokens, bool(tokens)
 
     @hook()
-    def update_state_after_alloc(self, request: Request, blocks: KVCacheBlocks, num_external_tokens: int) -> None:  # noqa: ARG002
+    def update_state_after_alloc(self, request: Request, blocks: object, num_external_tokens: int) -> None:  # noqa: ARG002
         """Blocks were allocated for a request."""
         if half := self._active:
             half.allocated(request, num_external_tokens)
@@ -230,7 +226,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
             half.held.record(report)
 
     @hook(tuple)
-    def take_events(self) -> Iterable[KVCacheEvent]:
+    def take_events(self) -> Iterable[object]:
         """Return no events: ``TierEvents`` publishes without waiting for a step. vLLM calls this when one has ended."""
         if half := self._active:
             half.step_ended()
@@ -239,7 +235,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     @hook()
     def get_kv_connector_stats(self) -> HitStats | None:
         """Take the tokens that were loaded since the last call."""
-        if self._scheduler is None or not (tokens := self._scheduler.loads.loaded_tokens):
+        if self._scheduler is None or not (tokens := self._scheduler.hits.loads.loaded_tokens):
             return None
         stats = HitStats(dict(tokens))
         tokens.clear()
@@ -302,7 +298,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     @hook()
     def register_kv_caches(self, kv_caches: dict[str, torch.Tensor]) -> None:
         """Take the engine's KV cache, which is allocated."""
-        self._rank = start.Rank(self._vllm_config, self._kv_cache_config, kv_caches)
+        self._rank = Rank(self._vllm_config, self._kv_cache_config, kv_caches)
         with logged(logger, "a signal to all processes of this engine will lose the blocks that only its device has"):
             shutdown.outlive_core(self._vllm_config.shutdown_timeout)
 
@@ -337,7 +333,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         return report if report.outcomes or report.failure else None
 
     @hook()
-    def start_load_kv(self, forward_context: ForwardContext) -> None:  # noqa: ARG002
+    def start_load_kv(self, forward_context: object) -> None:  # noqa: ARG002
         """Begin the loads of this step."""
         if self._worker is not None and not self._is_off:
             self._worker.load(self._orders().loads)
@@ -347,7 +343,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         """Do nothing: no step uses blocks that are still being loaded."""
 
     @hook()
-    def save_kv_layer(self, layer_name: str, kv_layer: torch.Tensor, attn_metadata: AttentionMetadata) -> None:
+    def save_kv_layer(self, layer_name: str, kv_layer: torch.Tensor, attn_metadata: object) -> None:
         """Do nothing: blocks are saved when all layers are computed."""
 
     @hook()

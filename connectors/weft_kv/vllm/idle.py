@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from weft_kv import off
 from weft_kv.errors import logged
-from weft_kv.vllm import hooks, names, versions
-from weft_kv.vllm.core import Core, UnsupportedError
+from weft_kv.vllm import names
+from weft_kv.vllm.internals import hooks, versions
+from weft_kv.vllm.internals.core import Core, UnsupportedError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from weft_kv.tails import Tail
-from weft_kv.vllm.groups import Group
-from weft_kv.vllm.layers import Layer, RankCache
+from weft_kv.vllm.internals.groups import Group
+from weft_kv.vllm.internals.layers import Layer, RankCache
 
 
 @dataclass(frozen=True, slots=True)

@@ -165,7 +165,7 @@ impl Prefix {
     /// This prefix, and the same one for each further host of its engine.
     pub(crate) fn at_all_hosts(&self) -> impl Iterator<Item = Self> {
         let further = self.contract.further_hosts().map(move |contract| {
-            // Like the connector on such a host (`connectors/weft_kv/vllm/worker.py`), derive the names from the first
+            // Like the connector on such a host (`connectors/weft_kv/vllm/worker`), derive the names from the first
             // host's hashes.
             let hasher = BlockHasher::new(&contract.model_key);
             let [blocks, tails] = [&self.blocks, &self.tails]

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 from vllm.v1.kv_offload.config import OffloadingConfig
 
 from weft_kv import fingerprint, kernels
 from weft_kv._native import Contract
 from weft_kv.settings import Settings
-from weft_kv.vllm.core import Core, UnsupportedError
-from weft_kv.vllm.layers import host_of
+from weft_kv.vllm.internals.core import Core, UnsupportedError
+from weft_kv.vllm.internals.layers import host_of
+from weft_kv.vllm.internals.objects import Worker
 from weft_kv.vllm.names import served_names
 
 
@@ -45,7 +45,7 @@ def derive(core: Core, config: OffloadingConfig, row_bytes: int, settings: Setti
     )
 
 
-def _host(worker: Any, settings: Settings) -> str:  # noqa: ANN401 - vLLM has no types here
+def _host(worker: Worker, settings: Settings) -> str:
     return host_of(worker.vllm_config, settings)
 
 

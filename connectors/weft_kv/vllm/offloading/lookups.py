@@ -9,9 +9,9 @@ from typing import Any
 
 from vllm.v1.kv_offload.base import OffloadKey, ReqContext, get_offload_group_idx
 
+from weft_kv.vllm.internals.versions import lookup_manager
 from weft_kv.vllm.offloading.requests import Chunks, Requests
 from weft_kv.vllm.offloading.rows import Rows
-from weft_kv.vllm.versions import lookup_manager
 
 LookupManager: Any = lookup_manager()
 

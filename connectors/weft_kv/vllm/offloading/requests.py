@@ -9,13 +9,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from vllm.v1.kv_offload.base import OffloadKey, ReqContext, make_offload_key
-from vllm.v1.request import Request
 
 from weft_kv._native import BlockHasher, Client
 from weft_kv.verdicts import detour
-from weft_kv.vllm import device_hashes
-from weft_kv.vllm.core import Core
-from weft_kv.vllm.origins import Origin, Origins
+from weft_kv.vllm.identity.origins import Origin, Origins
+from weft_kv.vllm.internals import device_hashes
+from weft_kv.vllm.internals.core import Core
+from weft_kv.vllm.internals.objects import Request
 from weft_kv.withholding import Withholding
 
 
@@ -117,7 +117,7 @@ class Requests:
 
     def step_begins(self) -> None:
         """The engine is about to compute the requests that run."""
-        running = [request.request_id for request in self._core.scheduler.running]
+        running = [request.request_id for request in self._core.running]
         if not running or self._core.is_sleeping:
             return
         self._origins.step_begins(running)
@@ -132,7 +132,7 @@ class Requests:
     def _track(self, request_id: str) -> _Tracked | None:
         origins = self._origins
         # Other tiers look up chunks for requests of other engines, whose origin is unknown.
-        if request_id not in self._tracked and (request := self._core.scheduler.requests.get(request_id)) is not None:
+        if request_id not in self._tracked and (request := self._core.requests.get(request_id)) is not None:
             self._tracked[request_id] = None
             if (origin := origins.of(request)) is not None:
                 self._tracked[request_id] = _Tracked(request, origin, origins.admit(request, origin, has_own_hit=True))

@@ -10,7 +10,6 @@ from typing import Final
 
 import numpy as np
 import torch
-from vllm.v1.kv_cache_interface import AttentionSpec
 from vllm.v1.kv_offload.base import OffloadKey, get_offload_group_idx
 from vllm.v1.kv_offload.config import OffloadingConfig
 from vllm.v1.kv_offload.tiering.base import TransferJob
@@ -21,9 +20,8 @@ from weft_kv.finite import layouts_of
 from weft_kv.misses import Misses
 from weft_kv.settings import Settings
 from weft_kv.verification import Comparison
-from weft_kv.vllm import devices, versions
-from weft_kv.vllm.comparison import has_four_bits
-from weft_kv.vllm.core import Core
+from weft_kv.vllm.internals import devices
+from weft_kv.vllm.internals.core import Core
 from weft_kv.vllm.offloading.requests import Chunks
 
 LOOKUPS_MAX: Final = 64
@@ -49,15 +47,9 @@ class Rows:
         """Chunks that are pinned in the node at a time."""
 
     @cached_property
-    def comparable(self) -> dict[int, AttentionSpec]:
-        """The groups whose pages are of one type and fill a row. Rows of others have leftovers of earlier chunks."""
-        found = {}
-        for number, group in enumerate(self._core.scheduler.kv_cache_config.kv_cache_groups):
-            specs = list(versions.specs(group).values())
-            is_regular = len(set(specs)) == 1 and isinstance(specs[0], AttentionSpec)
-            if is_regular and len(specs) * specs[0].unpadded_page_size_bytes == self._config.worker_kv_bytes_per_block:
-                found[number] = specs[0]
-        return found
+    def comparable(self) -> dict[int, tuple[int, torch.dtype]]:
+        """Size and type of a page in the groups whose pages are alike and fill a row. Others' rows have leftovers."""
+        return devices.regular_groups(self._core, self._config.worker_kv_bytes_per_block)
 
     def find(self, client: Client, hashes: list[bytes]) -> int:
         """Count the leading chunks that the node has, after it fetched what other nodes have."""
@@ -124,17 +116,17 @@ class Rows:
         # A tier cannot tell the layers of a draft model, whose pages vLLM may leave unwritten.
         if group not in self.comparable or self._core.config.speculative_config:
             return []
-        return [(0, self._used, devices.plain_format_of(self._core.config, self.comparable[group]))]
+        return [(0, self._used, self.comparable[group][1])]
 
     def _compare(self, chunks: Chunks, withheld: list[tuple[OffloadKey, bytes, int]]) -> None:
         """Compare the first rank's part of computed chunks of one group with the stored ones."""
         if not withheld:
             return
-        engine, spec, used = self._core.config, self.comparable[get_offload_group_idx(withheld[0][0])], self._used
+        engine, used = self._core.config, self._used
+        page_bytes, kind = self.comparable[get_offload_group_idx(withheld[0][0])]
         # In a whole row, the layers of a draft model weigh little.
-        piece = used if engine.speculative_config else spec.unpadded_page_size_bytes * self._config.cache.blocks_per_chunk
-        kind = devices.plain_format_of(engine, spec)
-        limit = tolerance(kind, quantised=engine.quant_config is not None, four_bits=has_four_bits(engine))
+        piece = used if engine.speculative_config else page_bytes * self._config.cache.blocks_per_chunk
+        limit = tolerance(kind, quantised=engine.quant_config is not None, four_bits=devices.has_four_bits(engine))
         stored = np.empty_like(self._view[0])
         results = []
         for _, name, row in withheld:

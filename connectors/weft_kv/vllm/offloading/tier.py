@@ -21,15 +21,16 @@ from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
 from weft_kv import endpoint
 from weft_kv.attachment import endpoint_of
 from weft_kv.settings import Settings
-from weft_kv.vllm import idle, versions
-from weft_kv.vllm.core import Core
-from weft_kv.vllm.hooks import hook, split_arguments
+from weft_kv.vllm import idle
+from weft_kv.vllm.identity.origins import Origins
+from weft_kv.vllm.internals import versions
+from weft_kv.vllm.internals.core import Core
+from weft_kv.vllm.internals.hooks import hook, split_arguments
 from weft_kv.vllm.names import placed, tier_rank_of
 from weft_kv.vllm.offloading.contract import derive
 from weft_kv.vllm.offloading.lookups import Lookups
 from weft_kv.vllm.offloading.requests import Requests
 from weft_kv.vllm.offloading.rows import Rows
-from weft_kv.vllm.origins import Origins
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -37,7 +38,8 @@ if TYPE_CHECKING:
     from vllm.config import VllmConfig
     from vllm.v1.kv_offload.base import OffloadKey, ReqContext, RequestOffloadingContext, ScheduleEndContext
     from vllm.v1.kv_offload.tiering.base import TransferJob
-    from vllm.v1.request import Request
+
+    from weft_kv.vllm.internals.objects import Request
 
 logger = logging.getLogger("vllm.weft")
 

@@ -1,0 +1,45 @@
+"""Tells the node which blocks vLLM makes of a request that a router has tagged. Routers find the next turn by them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Self
+
+if TYPE_CHECKING:
+    from weft_kv._native import Client
+    from weft_kv.vllm.internals.objects import Request
+    from weft_kv.vllm.scheduler.prefix import Prefix
+
+TAG: Final = "weft_tag"
+"""Member of a request's ``kv_transfer_params``."""
+
+
+def tag_of(request: Request) -> str | None:
+    """Return the tag of a request, if it has one."""
+    tag = (request.kv_transfer_params or {}).get(TAG)
+    # A client may have sent anything here, and half of a surrogate pair cannot be passed on.
+    return tag if isinstance(tag, str) and tag.isascii() else None
+
+
+@dataclass(frozen=True, slots=True)
+class Announcement:
+    """A request whose prompt was announced."""
+
+    client: Client
+    tag: str
+    prefix: Prefix
+    prompt_blocks: int
+
+    @classmethod
+    def of_prompt(cls, client: Client, prefix: Prefix, *, is_saved: bool) -> Self | None:
+        """Announce the prompt of a request, if it has a tag."""
+        request = prefix.request
+        if (tag := tag_of(request)) is None:
+            return None
+        blocks = prefix.complete(request.num_prompt_tokens)
+        client.announce_prompt(tag, request.num_prompt_tokens, prefix.first(blocks), stored=is_saved)
+        return cls(client, tag, prefix, blocks)
+
+    def end(self, saved: int) -> None:
+        """Announce the response of a request of which so many blocks were saved."""
+        self.client.announce_response(self.tag, self.prefix.first(saved)[self.prompt_blocks :])

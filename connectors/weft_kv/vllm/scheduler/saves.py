@@ -1,0 +1,162 @@
+"""Orders the blocks that a step completes to be saved, with the tails that later hits will need."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from weft_kv._native import Lookup
+from weft_kv.vllm.identity.origins import Origin, Origins
+from weft_kv.vllm.internals.kv_cache import KvCache
+from weft_kv.vllm.internals.objects import State
+from weft_kv.vllm.orders import Outcome, SaveOrder, Transfer
+from weft_kv.vllm.plan import Plan
+from weft_kv.vllm.scheduler.backed_blocks import BackedBlocks
+from weft_kv.vllm.scheduler.held_pages import HeldPages
+from weft_kv.vllm.scheduler.prefix import Prefix
+from weft_kv.vllm.scheduler.transfers import Checkpoints, PagedPrefix
+
+
+@dataclass(slots=True)
+class Progress:
+    """How far the blocks of a request are saved."""
+
+    saved_blocks: int = 0
+    """Leading blocks that the node has, or that have an order to save them."""
+    withheld: range = range(0)
+    """Blocks that the node has, and that the engine computes to verify them. Those before were loaded."""
+    lookup: Lookup | None = None
+    """Until it is answered, the node is taken to have what the device has."""
+    gap: int | None = None
+    """The first block that the device has, and that the node has lost. No other engine gets past it."""
+    fills_gap: bool = False
+    """Whether it is saved again even if no new block follows: that evicts nothing, or a router relies on it."""
+    compared_blocks: int = 0
+    """Leading blocks of those that are withheld."""
+    has_run: bool = False
+    """Whether a step has computed the request since it got its pages."""
+
+    def read_lookup(self) -> None:
+        """Learn of a gap, if the node has answered."""
+        if self.lookup is not None and self.lookup.done:
+            self.gap = self.lookup.stored if self.lookup.stored < self.withheld.start else None
+            self.fills_gap |= self.lookup.has_room
+            self.lookup = None
+
+    def first_to_save(self, end: int) -> int:
+        """Return where a save of the first ``end`` blocks begins."""
+        self.read_lookup()
+        if self.gap is not None and (self.fills_gap or end > self.withheld.start):
+            self.saved_blocks, self.gap = self.gap, None
+        return self.saved_blocks
+
+
+class Saves:
+    """The saves of one engine."""
+
+    def __init__(self, origins: Origins, plan: Plan, cache: KvCache, held: HeldPages, backed: BackedBlocks) -> None:
+        self._origins = origins
+        self._plan = plan
+        self._cache = cache
+        self._held = held
+        self._backed = backed
+        interval = cache.retention_interval
+        self._interval = 1 if interval is None else -(-interval // plan.block_tokens)
+        self._has_tails = bool(plan.tails)
+        self._has_further_hosts = plan.has_further_hosts
+        self._section_bytes = [len(slots) * plan.ranks[0].slot_bytes for slots in plan.ranks[0].slots]
+        """What a rank copies of a block."""
+        self._ordered: set[bytes] = set()
+        """Blocks of the open orders: requests that arrive together save their common prefix once."""
+
+    def order(self, prefix: Prefix, progress: Progress, end: int, states: list[State], origin: Origin) -> None:
+        """Save what is new of a request's first ``end`` blocks."""
+        first, hashes = progress.first_to_save(end), prefix.hashed(end)
+        if end > first > 0:
+            # A save has only the new blocks. Tell the node which prefix they continue, so that it evicts them before that prefix.
+            end = self._origins.client.extend(hashes, first, end=end)
+        progress.saved_blocks = max(first, end)
+        if end <= first and not states:
+            return
+
+        paged = PagedPrefix(self._plan, hashes, self._cache.tables(prefix.request))
+        tails = self._tails(prefix, paged, range(first, end), states, progress) if self._has_tails else []
+        while first < end and hashes[first] in self._ordered:
+            first += 1
+        blocks = paged.blocks(range(first, end))
+        if blocks or tails:
+            before = hashes[:first] if self._has_further_hosts else []
+            self._open(SaveOrder(blocks + tails, prefix.owner, before), blocks[0].hashes if blocks else [], origin)
+
+    def compare_withheld(self, prefix: Prefix, progress: Progress, end: int) -> None:
+        """Compare the withheld ones of a request's first ``end`` blocks, each once."""
+        complete = progress.withheld[: max(0, end - progress.withheld.start)]
+        if due := complete[progress.compared_blocks :]:
+            progress.compared_blocks = len(complete)
+            self.compare(prefix, due)
+
+    def compare(self, prefix: Prefix, blocks: range, ended: Callable[[bool], None] = lambda _: None) -> None:
+        """Compare computed blocks with the stored ones. ``ended`` is told whether there is a result for all, or a mismatch."""
+        paged = PagedPrefix(self._plan, prefix.hashed(blocks.stop), self._cache.tables(prefix.request))
+        if not (compared := paged.blocks(blocks)):
+            ended(False)  # noqa: FBT003 - a callback
+            return
+        # That of the weights which have computed the blocks.
+        verifier, hashes = self._origins.verifier, compared[0].hashes
+
+        def record(outcomes: list[Outcome]) -> None:
+            results = [outcome.comparison for outcome in outcomes if outcome.comparison]
+            mismatches = [one for one in results if one.is_mismatch]
+            if not mismatches and len(results) < len(outcomes):
+                ended(False)  # noqa: FBT003
+                return
+            result = min(mismatches or results, key=lambda one: (one.right_blocks, -one.deviation))
+            verifier.record(hashes, result)
+            ended(result.is_mismatch or result.right_blocks == len(blocks))
+
+        self._held.save(SaveOrder([], prefix.owner, compared=compared), len(hashes) * self._section_bytes[0], record)
+
+    def back_hit(self, prefix: Prefix, progress: Progress, local_tokens: int, origin: Origin) -> None:
+        """Back what a request has loaded, and what it has found on the device after that was written back."""
+        if not self._backed.is_wanted:
+            return
+        end = progress.withheld.start
+        hashes, known = prefix.hashed(end), self._backed.by_slot
+        on_device = min(end, local_tokens // self._plan.block_tokens)
+        blocks = range(next((at for at in range(on_device) if hashes[at] not in known), on_device), end)
+        paged = PagedPrefix(self._plan, hashes, self._cache.tables(prefix.request))
+        tails = self._tails(prefix, paged, blocks, [], progress) if self._has_tails else []
+        self._backed.add(paged.blocks(blocks) + tails, prefix.owner, origin)
+
+    def _tails(
+        self, prefix: Prefix, paged: PagedPrefix, blocks: range, states: list[State], progress: Progress
+    ) -> list[Transfer]:
+        request, size = prefix.request, self._plan.block_tokens
+        checkpoints = Checkpoints(
+            prefix.loadable(request.num_prompt_tokens), request.shared_prefix_boundary // size, self._interval
+        )
+        kept = self._cached_states(paged, blocks)
+        for group, page, boundary in states:
+            if boundary % size == 0 and progress.withheld.start < boundary // size <= blocks.stop:
+                kept[boundary // size - 1, group] = page
+        return paged.windows(blocks, checkpoints) + paged.states(kept)
+
+    def _cached_states(self, paged: PagedPrefix, blocks: range) -> dict[tuple[int, int], int]:
+        """Return the states after these blocks that are in vLLM's prefix cache. It offers only new ones."""
+        kept = {}
+        for number, group in enumerate(self._plan.groups):
+            for block in blocks if group.is_state else ():
+                boundary = (block + 1) * self._plan.block_tokens
+                page = paged.tables[number][boundary // group.page_tokens - 1]
+                if page.block_id and page.block_hash_num_tokens == boundary:
+                    kept[block, number] = page.block_id
+        return kept
+
+    def _open(self, order: SaveOrder, hashes: list[bytes], origin: Origin) -> None:
+        def ended(outcomes: list[Outcome]) -> None:
+            self._ordered.difference_update(hashes)
+            if self._backed.is_wanted and all(outcome.is_done for outcome in outcomes):
+                self._backed.add(order.transfers, order.owner, origin)
+
+        self._ordered.update(hashes)
+        self._held.save(order, sum(len(one.hashes) * self._section_bytes[one.section] for one in order.transfers), ended)
