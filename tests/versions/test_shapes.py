@@ -35,7 +35,7 @@ class Shapes(Fixture):
         if all(layer.kind != "attention" for layer in shape.layers):
             # Their pages are contiguous in any layout.
             self.enterContext(
-                mock.patch("weft_kv.vllm.worker.pages.Pages._parts", side_effect=AssertionError("torch gathers pages"))
+                mock.patch("weft_kv.vllm.worker.pages.Pages._gather", side_effect=AssertionError("torch gathers pages"))
             )
         nodes = [Node(self.folder / f"host-{number}", "256MiB") for number in range(shape.hosts)]
         for node in nodes:

@@ -1,7 +1,7 @@
 """Copies between the engine's KV cache and rows of bytes, with torch. A row is a rank's part of a slot (``plan``).
 
 A layer's cache is a logical ``[page, head, token, content]`` view, whose strides depend on the device. A row has the logical
-order, whatever the strides. One torch operation a layer copies a whole batch of blocks, to or from rows (``rows``).
+order, whatever the strides. A batch of blocks takes one operation for each layer, or one for all (``alike_pages``).
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import torch
 
 from weft_kv import staging
+from weft_kv.vllm.worker.alike_pages import AlikePages
 from weft_kv.vllm.worker.device import DeviceCopies
 from weft_kv.vllm.worker.rows import rows
 from weft_kv.vllm.worker.streams import Streams
@@ -40,6 +41,7 @@ class Pages:
     ) -> None:
         # torch cannot index the types of eight bits that are floats.
         self._views = {layer: view.view(torch.uint8) if view.itemsize == 1 else view for layer, view in views.items()}
+        self._alike = AlikePages.of(self._views, plan)
         self.plan = plan
         self._numbers = numbers
         self.streams = Streams(next(iter(views.values())).device)
@@ -78,8 +80,7 @@ class Pages:
         for begin in range(0, len(hashes), self._count):
             batch = hashes[begin : begin + self._count]
             with permit or nullcontext():
-                for view, numbers, part in self._parts(self._outgoing.bytes[: len(batch)], transfer, begin):
-                    part.copy_(view.index_select(0, numbers.pages).view(torch.uint8).reshape(part.shape))
+                self._gather(self._outgoing.bytes[: len(batch)], transfer, begin)
                 self.streams.settle()
             done = self._outgoing.store(self.finite_only(client, transfer, begin), batch)
             yield done
@@ -94,13 +95,29 @@ class Pages:
         for begin in range(0, wanted, self._count):
             count = min(self._count, wanted - begin)
             copied = self._incoming.load(lookup, begin, count)
-            for view, numbers, part in self._parts(self._incoming.bytes[:copied], transfer, begin):
-                pages = part.reshape(-1, view[0].nbytes)[numbers.skipped :].to(view.device)
-                view.index_copy_(0, numbers.pages, pages.view(view.dtype).view(len(pages), *view.shape[1:]))
+            self._scatter(self._incoming.bytes[:copied], transfer, begin)
             self.streams.settle()
             yield copied
             if copied < count:
                 return
+
+    def _gather(self, batch: torch.Tensor, transfer: Transfer, begin: int) -> None:
+        if alike := self._alike_for(batch, transfer):
+            alike.gather(batch, transfer, begin)
+            return
+        for view, numbers, part in self._parts(batch, transfer, begin):
+            part.copy_(view.index_select(0, numbers.pages).view(torch.uint8).reshape(part.shape))
+
+    def _scatter(self, batch: torch.Tensor, transfer: Transfer, begin: int) -> None:
+        if alike := self._alike_for(batch, transfer):
+            alike.scatter(batch, transfer, begin)
+            return
+        for view, numbers, part in self._parts(batch, transfer, begin):
+            pages = part.reshape(-1, view[0].nbytes)[numbers.skipped :].to(view.device)
+            view.index_copy_(0, numbers.pages, pages.view(view.dtype).view(len(pages), *view.shape[1:]))
+
+    def _alike_for(self, batch: torch.Tensor, transfer: Transfer) -> AlikePages | None:
+        return self._alike if transfer.section == 0 and batch.device == self.streams.device else None
 
     def _parts(
         self, batch: torch.Tensor, transfer: Transfer, begin: int
