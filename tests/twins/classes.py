@@ -32,6 +32,7 @@ from vllm.v1.worker.utils import allocate_kv_cache
 
 import scenario
 from meter import Meter
+from stream import STREAM
 
 FULL, WINDOW = attention(2, 4, "float32"), attention(2, 4, "float32", window=96)
 STATE = Layer("state", {"shapes": ((8, 16), (8, 16)), "dtypes": ("float32", "float32")})
@@ -71,7 +72,7 @@ class Rank(Worker):
     def sleep(self, **arguments) -> None:
         super().sleep(**arguments)
         for pages in self.pages.values():
-            pages.fill(0)
+            STREAM.queue(pages.fill, 0)
 
     def add_lora(self, lora: LoRARequest) -> None:
         """As vLLM's `LRUCacheWorkerLoRAManager`."""
@@ -103,11 +104,14 @@ class Rank(Worker):
                 reach = 1 if layer.kind == "state" else layer.window - 1 if layer.window else first
                 read = range(max(0, first - reach) // BLOCK, -(-first // BLOCK))
                 expected = np.array([sums[min(first, (at + 1) * BLOCK)] ^ salt for at in read])
-                self.costs["wrong_pages"] += int((pages[table[read.start : read.stop]] != expected[:, None]).any(1).sum())
+                STREAM.queue(self.check, pages, table[read.start : read.stop], expected)
                 for at in range((end - 1 if layer.kind == "state" else first) // BLOCK, -(-end // BLOCK)):
-                    pages[table[at]] = sums[min(end, (at + 1) * BLOCK)] ^ salt
+                    STREAM.queue(pages[table[at]].fill, sums[min(end, (at + 1) * BLOCK)] ^ salt)
         self.sampled[name] = sums[end] % 500
         return [self.sampled[name]] if end >= request.num_tokens else []
+
+    def check(self, pages, numbers: list[int], expected) -> None:
+        self.costs["wrong_pages"] += int((pages[numbers] != expected[:, None]).any(1).sum())
 
     def checksums(self, request: Request, end: int) -> list[int]:
         """Return the checksum of each prefix of a request, by its length. With more than 30 bits, some would be NaN."""
@@ -195,4 +199,5 @@ class ClassesTwin:
             rank.weights = weights
 
     def take_costs(self) -> Counter[str]:
+        STREAM.synchronize()
         return self._meter.take()

@@ -1,6 +1,7 @@
 """Twins of vLLM's classes, with many seeds and weft's default settings. SEEDS: how many, from FIRST_SEED on."""
 
 import contextlib
+import itertools
 import logging
 import os
 import random
@@ -8,17 +9,20 @@ import tempfile
 import unittest
 from collections import Counter
 from pathlib import Path
+from unittest import mock
 
 from engine import make_model
 
 # isort: split
 
 from node import Node, await_that, connector_config
+from weft_kv.vllm.worker import WorkerHalf
 
-from classes import ClassesTwin
+from classes import LAYERS, ClassesTwin
 from faults import Faults
 from player import Player
 from scenario import Scenario
+from stream import STREAM
 from verdict import calm_costs, differences, excesses
 
 FIRST_SEED, SEEDS = int(os.environ.get("FIRST_SEED", "0")), int(os.environ.get("SEEDS", "16"))
@@ -57,8 +61,38 @@ def count_node_tokens(twin: ClassesTwin, node: Node, faults: Faults) -> None:
 
 
 class Twins(unittest.TestCase):
-    def test_an_engine_with_weft_does_what_it_does_without(self):
+    def setUp(self):
         self.model = make_model(Path(self.enterContext(tempfile.TemporaryDirectory())))
+        self.enterContext(STREAM.late())
+
+    def test_pages_are_wrong_only_if_saves_or_loads_do_not_wait_for_the_engine(self):
+        for kind, is_direct, hasty in itertools.product(LAYERS, (True, False), ("", "_save", "_load")):
+            with self.subTest(kind=kind, is_direct=is_direct, hasty=hasty), contextlib.ExitStack() as stack:
+                if hasty:
+                    real = getattr(WorkerHalf, hasty)
+                    stack.enter_context(mock.patch.object(WorkerHalf, hasty, lambda *args, real=real: real(*args[:-1], None)))
+                costs = self.load_into_used_pages(kind, stack, device_copies=is_direct)
+                self.assertGreater(costs["loaded_tokens"], 0)
+                self.assertEqual(costs["wrong_pages"] > 0, bool(hasty))
+
+    def load_into_used_pages(self, kind: str, stack: contextlib.ExitStack, **weft) -> Counter[str]:
+        node = Node(Path(stack.enter_context(tempfile.TemporaryDirectory())) / "node")
+        stack.callback(node.stop)
+        connector = node.engine(
+            "twin", tails=True, require_salt=True, write_back=False, deadline=30.0, load_deadline=30.0, **weft
+        )
+        vllm = {"num_gpu_blocks_override": 60, "max_model_len": 400, "tensor_parallel_size": 2}
+        twin = ClassesTwin(self.model, connector, kind, vllm)
+        stack.callback(twin.engine.stop)
+        halves = [twin.api.scheduler.connector, *(rank.connector.kv_connector for rank in twin.engine.workers)]
+        await_that("all halves are attached", lambda: all(half.attached for half in halves))
+        # Prompts without a salt are not saved, so nothing waits for their steps.
+        for token, salt in [(0, "saved"), *((other, None) for other in range(1, 6)), (0, "saved")]:
+            twin.engine.add([token] * 330, tokens=1, cache_salt=salt)
+            twin.engine.finish()
+        return twin.take_costs()
+
+    def test_an_engine_with_weft_does_what_it_does_without(self):
         # Injected faults are logged as errors. The node tells whether there were others.
         logging.getLogger("vllm.weft").disabled = SEEDS > 1
         self.alone, self.with_weft = Counter(), Counter()
