@@ -46,3 +46,16 @@ class WriteBacks(unittest.TestCase):
             with mock.patch.object(Prefills, "add", autospec=True, side_effect=Prefills.add) as add:
                 engine.finish()
             self.assertGreater(add.call_args_list[0].args[-1], 4096 * host.token_bytes / host.save_speed)
+
+    def test_a_request_waits_for_slow_saves_no_longer_than_computing_their_blocks_takes(self):
+        host, tokens = dataclasses.replace(HOSTS["8b"], device_tokens=1 << 17), 1 << 15
+        with serving(host, 1, {}) as engine:
+            for number in range(6):
+                engine.add([number] * tokens, tokens=1)
+                engine.finish()
+            engine.device.host = dataclasses.replace(host, save_speed=1e8)
+            engine.add([0] * tokens, tokens=1)
+            with mock.patch.object(Prefills, "add", autospec=True, side_effect=Prefills.add) as add:
+                engine.finish()
+            # The blocks that it evicts, and as many that are being written back.
+            self.assertAlmostEqual(add.call_args_list[0].args[-1], 2 * tokens / host.prefill_speed, delta=0.4)

@@ -5,6 +5,7 @@ No step waits for that. A request that needs more pages than are written back al
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Collection, Mapping
 from itertools import islice
@@ -29,7 +30,7 @@ LOOKS: Final = 4
 class WriteBacks:
     """The write-backs of one engine, whose steps have up to ``step_tokens``.
 
-    A request waits for them at most ``deadline`` longer than copying should take.
+    A request waits for them beyond ``deadline`` only as long as copying should take, and computing their blocks would.
     """
 
     def __init__(
@@ -84,8 +85,7 @@ class WriteBacks:
         own = self._pages(loaded_tokens + min(rest, (ORDER_STEPS + 1) * self._step_tokens) + self._page_tokens)
         if not self._awaited_pages:
             hits = set(request.block_hashes[: local_tokens // self._cache.hash_tokens])
-            copying_seconds = max(own, self._held.borrowed_pages) * self.backed.page_bytes / SAVE_BYTES_PER_SECOND
-            if now > since + self._deadline + copying_seconds or self._are_written_back(own, hits):
+            if now > since + self._longest_wait(own) or self._are_written_back(own, hits):
                 return True
             self._awaited_hits = hits
         self._waiting_since[request] = since
@@ -129,6 +129,13 @@ class WriteBacks:
         if self.backed.by_page:
             free = self.backed.on(self._cache.evicted_next())
             self.backed.write_back(reversed(dict.fromkeys([*free, *reversed(self.backed.by_slot.values())])))
+
+    def _longest_wait(self, own_pages: int) -> float:
+        """A request that gives up evicts the pages before those that are being written back, which are of no use then."""
+        borrowed, page_bytes, speed = self._held.borrowed_pages, self.backed.page_bytes, self._held.save_budget.prefill_speed
+        copying_seconds = max(own_pages, borrowed) * page_bytes / SAVE_BYTES_PER_SECOND
+        computing_seconds = (own_pages + borrowed) * page_bytes / speed if speed else math.inf
+        return min(self._deadline + copying_seconds, max(self._deadline, computing_seconds))
 
     def _are_written_back(self, own_pages: int, hits: Collection[bytes]) -> bool:
         needed = own_pages + self._running_pages({}, ORDER_STEPS + 1, self._page_tokens)
