@@ -51,7 +51,7 @@ NEXTEST := $(or $(shell command -v cargo-nextest),$(LINTERS)/cargo-nextest/bin/c
 # The commit with which `make check` compares. Default: the last one, or the one before if nothing has changed since.
 BASE ?=
 
-# Runs `make gpu` on a CPU, with a stand-in for the driver and a small model, once `versions-tools` is done.
+# Runs the first part of `make gpu` on a CPU, with a stand-in for the driver and a small model, once `versions-tools` is done.
 TEST_GPU = mkdir -p target/gpu/driver && ln -sf $(abspath $(BUILT))/debug/libweft_gpu_driver.so target/gpu/driver/libcuda.so.1 && \
 	LD_LIBRARY_PATH=$(abspath target/gpu/driver) $(ENGINES)/venv/bin/python tests/gpu/run.py --programs $(BUILT)/debug --out target/gpu
 
@@ -80,7 +80,7 @@ ENVOY ?= target/envoy
 KUBERNETES ?= target/k8s
 
 # Folder with the binaries of etcd, coredns and Kubernetes, for `make kubernetes`, or of SeaweedFS, for `make objects` (default: PATH).
-# For `make gpu` and `make rivals`, folder with weft, weft-lab and libweft_kv_native.so. Default: they are built.
+# For `make gpu`, `make speeds` and `make rivals`, folder with weft, weft-lab and libweft_kv_native.so. Default: they are built.
 PROGRAMS ?=
 
 # `make gpu STAND_IN=1` needs no GPU. Otherwise, PYTHON has to have PyTorch.
@@ -98,7 +98,7 @@ timed = @bash -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; t
 FAILED = target/failed-stages
 JUNIT = target/nextest/default/junit.xml
 
-.PHONY: pace stage-pace whole stage-whole twins stage-twins build check rivals report engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
+.PHONY: speeds pace stage-pace whole stage-whole twins stage-twins build check rivals report engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
@@ -197,6 +197,9 @@ twins: build versions-tools ## compare engines with weft and without under the s
 pace: build versions-tools ## measure agents on simulated GPUs, with vLLM's classes, the connector and a node (ARGS='--hosts 70b --memory 2.5')
 	@$(TEST_PACE) bench.py $(ARGS)
 
+speeds: versions-tools $(if $(PROGRAMS),,release) ## measure loads and saves on one core, beside what `make pace` assumes (PROGRAMS=folder of built ones)
+	@tests/pace/run.sh $(abspath $(ENGINES) $(or $(PROGRAMS),$(dir $(RELEASED))) $(VERSIONS)/$(lastword $(VLLM))) speeds.py
+
 measurements: setup versions-tools ## measure honest and faulty deviations of KV, the checksum of weights, and bytes a token (downloads two small models)
 	$(WEFT_FOR_TESTS) --lib
 	$(TEST_MODELS) tolerance quantised sizes
@@ -211,13 +214,16 @@ dynamo: setup versions-tools fault-tools ## run NVIDIA Dynamo with real vLLM wor
 	$(WEFT_FOR_TESTS) --lib
 	tests/dynamo/run.sh $(abspath target/dynamo $(BUILT)/debug) $(ARGS)
 
-gpu: setup $(if $(PROGRAMS)$(STAND_IN),,release) ## try weft's copies, and a model of real size, on this machine's GPU in eight minutes (needs PyTorch; PYTHON=…; PROGRAMS=folder of built ones; STAND_IN=1 needs no GPU)
+gpu: setup $(if $(PROGRAMS)$(STAND_IN),,release) ## try weft's copies on this machine's GPU in eight minutes, and then its connector in real vLLM (needs PyTorch; PYTHON=…; PROGRAMS=folder of built ones; STAND_IN=1 needs no GPU)
 ifdef STAND_IN
 	@$(MAKE) --no-print-directory versions-tools
 	$(WEFT_FOR_TESTS) --lib
 	$(TEST_GPU)
+	tests/gpu/connector.sh $(abspath $(ENGINES) $(BUILT)/debug target/gpu)
 else
 	$(PYTHON) tests/gpu/run.py --programs $(or $(PROGRAMS),$(dir $(RELEASED))) --out target/gpu
+	@$(MAKE) --no-print-directory engine-tools
+	tests/gpu/connector.sh $(abspath $(ENGINES) $(or $(PROGRAMS),$(dir $(RELEASED))) target/gpu)
 endif
 
 wheel: setup versions-tools ## build a Python wheel for tests in target/engines/wheel

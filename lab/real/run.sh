@@ -8,19 +8,8 @@ HERE=$(dirname "$(readlink -f "$0")")
 TESTS=$HERE/../../tests
 PIP="-m pip install --disable-pip-version-check"
 
-if nvidia-smi -L 2>/dev/null | grep -q '^GPU'; then
-    VENV=$ENGINES/gpu
-    version() { sed -n "s/^$1=//p" "$TESTS/engines/install.sh"; }
-    [ -e "$VENV/installed" ] || {
-        python3 -m venv "$VENV"
-        "$VENV/bin/python" $PIP "vllm==$(version VLLM)" "lmcache==$(version LMCACHE)" "nixl==$(version NIXL)"
-        : >"$VENV/installed"
-    }
-else
-    VENV=$ENGINES/venv
-    "$TESTS/engines/install.sh" "$VENV"
-fi
-PATH=$VENV/bin:$PATH
+FOLDER=$("$HERE/install.sh" "$ENGINES")
+PATH=$FOLDER/venv/bin:$PATH
 
 if [ "$SCRIPT" = rivals ]; then
     python -c 'import zstandard' 2>/dev/null || python $PIP --no-warn-conflicts zstandard

@@ -35,8 +35,8 @@ class Testbed:
 
     @property
     def dtype(self) -> str:
-        """Type of weights and KV. Most CPUs are far slower in bfloat16."""
-        return "auto" if self.gpus else "float32"
+        """Type of weights and KV. Most CPUs are far slower in bfloat16, and the tiny model magnifies its rounding."""
+        return "auto" if self.gpus and self.model != TINY else "float32"
 
     @property
     def token_bytes(self) -> int:
@@ -45,7 +45,8 @@ class Testbed:
         config = config.get("text_config", config)
         heads = config["num_attention_heads"]
         head = config.get("head_dim") or config["hidden_size"] // heads
-        return int(2 * config["num_hidden_layers"] * config.get("num_key_value_heads", heads) * head * (2 if self.gpus else 4))
+        number_bytes = 4 if self.dtype == "float32" else 2
+        return int(2 * config["num_hidden_layers"] * config.get("num_key_value_heads", heads) * head * number_bytes)
 
     def address(self, host: int) -> str:
         """Return a host's address. `weft up` uses none of these."""

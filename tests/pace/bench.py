@@ -16,6 +16,7 @@ import agents
 from weft_kv import attachment
 
 from hosts import HOSTS
+from workload import LOGS
 
 ARMS = {"defaults": {}, "always": {}, "never": {"write_back": False}, "no weft": None}
 GOAL = 0.95
@@ -47,7 +48,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="make pace ARGS=", description=__doc__)
     parser.add_argument("--hosts", nargs="+", choices=HOSTS, default=list(HOSTS))
     parser.add_argument("--memory", nargs="+", type=float, choices=[1, 2.5, 8], default=[1, 2.5, 8], help="times the device")
-    parser.add_argument("--logs", nargs="+", choices=agents.LOGS, default=list(agents.LOGS), help="see docs/pace.md")
+    parser.add_argument("--logs", nargs="+", choices=LOGS, default=list(LOGS), help="see docs/pace.md")
     parser.add_argument("--turns", type=int, default=300, help="that are measured in each run (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=0)
     args = parser.parse_args()

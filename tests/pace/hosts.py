@@ -3,9 +3,14 @@
 from dataclasses import dataclass, replace
 
 CORE_SPEED = 10e9
-"""Bytes a second that a core reads or copies."""
+"""Bytes a second that a core copies."""
 LINK_SPEED = 50e9
 """Bytes a second over PCIe 5. Two GPUs share a link."""
+OF_A_COPY = {"load": 1, "save": 1 / 3, "sum": 1}
+"""Speeds of weft's code on one core, as ratios to a plain copy: those of `make speeds`, rounded."""
+LOAD_SPEED, SAVE_SPEED, SUM_SPEED = (CORE_SPEED * ratio for ratio in OF_A_COPY.values())
+SCAN_SPEED = 1 / (1 / SAVE_SPEED - 1 / LOAD_SPEED - 1 / SUM_SPEED)
+"""A save copies a block, scans it for NaN, and sums it."""
 SEALING_CORES = 8
 """Free cores on which the node sums the blocks of several ranks."""
 
@@ -28,6 +33,11 @@ class Host:
     save_speed: float
     grain: int = 1
     """Tokens for which each simulated one stands."""
+
+    @property
+    def hit_speedup(self) -> float:
+        """How many times as fast a long prompt is loaded as it is computed."""
+        return self.load_speed / self.token_bytes / self.prefill_speed
 
     def coarse(self, grain: int) -> "Host":
         """Return the same host in fewer pages."""
@@ -54,7 +64,7 @@ LLAMA_70B = Host(
     attention_speed=22e12,
     load_speed=4 * LINK_SPEED,
     # Each rank copies its part and looks for NaN in it. Then the node sums the blocks.
-    save_speed=in_turn(4 * LINK_SPEED, 8 * CORE_SPEED, SEALING_CORES * CORE_SPEED),
+    save_speed=in_turn(4 * LINK_SPEED, 8 * SCAN_SPEED, SEALING_CORES * SUM_SPEED),
 )
 LLAMA_8B = Host(
     token_bytes=128 << 10,
@@ -64,13 +74,12 @@ LLAMA_8B = Host(
     weights_seconds=0.010,
     attention_speed=2.8e12,
     # One of eight engines has pinned little of the node's memory, so four cores copy each block, too.
-    load_speed=in_turn(LINK_SPEED, 4 * CORE_SPEED),
-    # They then look for NaN, and sum it.
-    save_speed=in_turn(LINK_SPEED, 4 * CORE_SPEED, 4 * CORE_SPEED, 4 * CORE_SPEED),
+    load_speed=in_turn(LINK_SPEED, 4 * LOAD_SPEED),
+    save_speed=in_turn(LINK_SPEED, 4 * SAVE_SPEED),
 )
 HOSTS = {
     "70b": LLAMA_70B,
-    "70b-one-core": replace(LLAMA_70B, save_speed=in_turn(4 * LINK_SPEED, 8 * CORE_SPEED, CORE_SPEED)),
+    "70b-one-core": replace(LLAMA_70B, save_speed=in_turn(4 * LINK_SPEED, 8 * SCAN_SPEED, SUM_SPEED)),
     "8b": LLAMA_8B,
     "mla": replace(LLAMA_8B, token_bytes=61 * 576 * 2, device_tokens=5 << 17, prefill_speed=6e3, weights_seconds=0.025),
 }

@@ -30,6 +30,9 @@ class Installation:
         self.folder = testbed.state
         self.weft = Deployment(testbed, stack, logs, MEMORY_TOKENS * testbed.token_bytes, DRIVE_TOKENS * testbed.token_bytes)
         sizes = [f"--max-model-len={CONTEXT_TOKENS}", "--max-num-batched-tokens=512", f"--max-num-queued-reqs={QUEUED_MAX}"]
+        if testbed.gpus:
+            # All three may share one.
+            sizes += ["--gpu-memory-utilization=0.2", "--kv-cache-memory-bytes=1073741824", "--enable-sleep-mode"]
         self.reference = Engine(testbed, len(HOSTS) + 1, logs, None, sizes, OPERABLE)
         stack.callback(self.reference.kill)
         sizes.append(f"--num-gpu-blocks-override={DEVICE_TOKENS // PAGE_TOKENS + 1}")

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import CancelledError
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -40,6 +41,17 @@ FAILURES_MAX: Final = 8
 """Loads, or saves, that may raise in a row before weft turns off. A single one may just have lacked memory."""
 
 
+@dataclass(slots=True)
+class _Throughput:
+    size: int = 0
+    seconds: float = 0.0
+
+    def add(self, size: int, seconds: float) -> None:
+        if size:
+            self.size += size
+            self.seconds += seconds
+
+
 class WorkerHalf:
     """The part of the connector in a worker of vLLM."""
 
@@ -52,6 +64,7 @@ class WorkerHalf:
         """Why this rank cannot copy."""
         self.counts: Counter[str] = Counter()
         """Pages loaded and failed so far; slots stored, present, refused and dropped."""
+        self._copied = {"loads": _Throughput(), "saves": _Throughput()}
         self._names = names
         """Names the parts of blocks that this host has; ``None`` on the scheduler's host, whose names are in the orders."""
         # On its host, the scheduler has had the node fetch what is to be loaded.
@@ -100,6 +113,9 @@ class WorkerHalf:
         for thread in (self._loader, self._saver):
             thread.stop()
         self.client.close()
+        for kind, copied in self._copied.items():
+            if copied.seconds:
+                logger.info("weft: this rank's %s ran at %.3f GB/s", kind, copied.size / copied.seconds / 1e9)
 
     def _load(self, order: LoadOrder, permit: Permit, lookups: list[Lookup], ready: torch.cuda.Event | None) -> Iterator[bool]:
         """Load batch by batch. Other loads take turns with it, so that none waits for a large one or a slow fetch."""
@@ -128,6 +144,7 @@ class WorkerHalf:
             missing = len(transfer.pages_from(slots * len(transfer.hashes) // self._slots(transfer)))
             self.counts["loaded"] += len(transfer.pages_from(0)) - missing
             self.counts["failed"] += missing
+        self._copied["loads"].add(sum(done) * self._pages.plan.slot_bytes, seconds)
         is_done = done == list(map(self._slots, order.transfers))
         self.orders.end(Outcome(order.number, is_done, loaded_blocks=done[0] if done else 0, seconds=seconds))
 
@@ -146,6 +163,7 @@ class WorkerHalf:
             outcome.is_done = all(self._store(order, permit, transfer, ready) for transfer in order.transfers)
             outcome.seconds = time.monotonic() - begun
             outcome.stored_bytes = (self.counts["stored"] - stored) * self._pages.plan.slot_bytes
+        self._copied["saves"].add(outcome.stored_bytes, outcome.seconds)
         self.orders.end(outcome)
 
     def _drop(self, order: SaveOrder) -> None:
