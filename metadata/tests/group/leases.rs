@@ -145,14 +145,16 @@ async fn the_time_left_of_a_lease_decreases_in_an_idle_group() {
         let answer = admin.call::<method::Leases>(leader, &LeasesRequest).await.unwrap();
         (answer.applied, answer.leases[0].left)
     };
-    let (applied, first) = left().await;
+    // A new leader has entries of its own, such as its limits.
     let shrunk = async {
+        let (mut applied_before, mut left_before) = left().await;
         loop {
-            let (now, left) = left().await;
-            if left < first {
-                return now;
+            let (applied, left) = left().await;
+            if applied == applied_before && left < left_before {
+                return;
             }
+            (applied_before, left_before) = (applied, left);
         }
     };
-    assert_eq!(in_time("the time left to decrease", shrunk).await, applied, "no log entry was needed for that");
+    in_time("the time left to decrease without a log entry", shrunk).await;
 }
