@@ -1,13 +1,24 @@
 """Asks the ports of running programs."""
 
+import contextlib
+import random
 import socket
 import urllib.request
 
+from harness.waiting import Failed
+
+PORTS = range(20_000, 29_000)
+"""Below those that Linux picks by itself, which any other socket could get while a program is starting."""
+
+_untried = iter(random.SystemRandom().sample(PORTS, len(PORTS)))
+
 
 def free_port() -> int:
-    """Return a port of the loopback address that nobody has now."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return int(probe.getsockname()[1])
+    """Return a port of the loopback address that nobody has now, and never the same one twice."""
+    for port in _untried:
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+    raise Failed(f"no port from {PORTS.start} to {PORTS.stop - 1} is free")
 
 
 def listens(address: str, port: int) -> bool:

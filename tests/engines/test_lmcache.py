@@ -38,7 +38,7 @@ class Server(Process):
             --disable-metrics"""
         lmcache = str(Path(sys.executable).parent / "lmcache")
         super().__init__([lmcache, *args.split(), "--l2-adapter", adapter], log, LMCACHE)
-        self.wait_until(lambda: listens("127.0.0.1", self.port))
+        self.wait_until(lambda: listens("127.0.0.1", self.port) and listens("127.0.0.1", http))
 
 
 class LMCache(ClusterFixture, unittest.TestCase):
@@ -82,7 +82,11 @@ class LMCache(ClusterFixture, unittest.TestCase):
         """Number of cached tokens per prompt for a new engine and server. Both end once node 1 has stored `values` values."""
         server = Server(json.dumps(adapter), self.root / f"lmcache-{name}.log")
         self.addCleanup(server.stop)
-        engine = self.engine(name, server)
+        try:
+            engine = self.engine(name, server)
+        except AssertionError as error:
+            error.add_note(f"The server's log ends with:\n{server.output()[-2000:]}")
+            raise
         results = engine.generate(PROMPTS)
         self.assertEqual(tokens(results), tokens(expected))
         await_that("all is set", lambda: self.cluster.metric(1, "weft_node_resp_set_total") >= values)
