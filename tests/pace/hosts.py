@@ -6,11 +6,11 @@ CORE_SPEED = 10e9
 """Bytes a second that a core copies."""
 LINK_SPEED = 50e9
 """Bytes a second over PCIe 5. Two GPUs share a link."""
-OF_A_COPY = {"load": 1, "save": 1 / 3, "sum": 1}
+OF_A_COPY = {"load": 1, "save": 1 / 2, "sum": 1}
 """Speeds of weft's code on one core, as ratios to a plain copy: those of `make speeds`, rounded."""
 LOAD_SPEED, SAVE_SPEED, SUM_SPEED = (CORE_SPEED * ratio for ratio in OF_A_COPY.values())
-SCAN_SPEED = 1 / (1 / SAVE_SPEED - 1 / LOAD_SPEED - 1 / SUM_SPEED)
-"""A save copies a block, scans it for NaN, and sums it."""
+SCAN_SPEED = SUM_SPEED
+"""The scan for NaN, too, is as fast as memory is read."""
 SEALING_CORES = 8
 """Free cores on which the node sums the blocks of several ranks."""
 

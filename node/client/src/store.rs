@@ -9,7 +9,7 @@ use weft_attach::{
     BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Reserve, ReservedBlock, SlotRef, SlotWriter, ToEngine, ToNode, Touch,
 };
 use weft_numbers::Numbers;
-use weft_types::{BlockHash, Checksum, Owner};
+use weft_types::{BlockHash, Checksum, Owner, RunningChecksum};
 
 use crate::link::{Link, granted};
 use crate::order::is_out_of_order;
@@ -186,7 +186,11 @@ async fn write(
     let is_whole = link.region().is_whole();
     let check = |position: usize, bytes: &[u8]| {
         // If other ranks write the block, too, the node computes its checksum.
-        numbers.are_finite(position, bytes).then(|| if is_whole { Checksum::of(bytes) } else { Checksum::from_u64(0) })
+        if !is_whole {
+            return numbers.are_finite(position, bytes, |_| ()).then_some(Checksum::from_u64(0));
+        }
+        let mut checksum = RunningChecksum::new();
+        numbers.are_finite(position, bytes, |piece| checksum.update(piece)).then(|| checksum.finish())
     };
     let mut slots: Vec<_> = writers.iter_mut().map(|(position, _, writer)| (*position, &mut **writer)).collect();
     let mut checksums = Vec::with_capacity(slots.len());

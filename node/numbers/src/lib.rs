@@ -9,6 +9,9 @@ mod deviation;
 use std::ops::Range;
 use std::str::FromStr;
 
+/// Bytes that are scanned at a time: half of a core's first-level cache, and a multiple of each type's size.
+const PIECE_BYTES: usize = 16 << 10;
+
 /// A type of floating-point numbers, by the bits that make one of them NaN or infinite. Numbers are little-endian.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NumberType {
@@ -66,10 +69,27 @@ pub struct Numbers(pub Vec<Vec<(Range<usize>, NumberType)>>);
 
 impl Numbers {
     /// Whether the slot at this position of a store has only finite numbers. Ranges beyond its end count as finite.
+    ///
+    /// If so, `read` has got all of the slot in order, each piece while it was in the processor's cache.
     #[must_use]
-    pub fn are_finite(&self, position: usize, slot: &[u8]) -> bool {
-        let Some(layout) = position.checked_rem(self.0.len()) else { return true };
-        self.0[layout].iter().all(|(range, kind)| slot.get(range.clone()).is_none_or(|bytes| kind.are_finite(bytes)))
+    pub fn are_finite(&self, position: usize, slot: &[u8], mut read: impl FnMut(&[u8])) -> bool {
+        let layout = position.checked_rem(self.0.len()).map_or(&[][..], |layout| &self.0[layout]);
+        let mut unread = 0;
+        for (range, kind) in layout {
+            let mut scanned = range.start;
+            for piece in slot.get(range.clone()).unwrap_or_default().chunks(PIECE_BYTES) {
+                if !kind.are_finite(piece) {
+                    return false;
+                }
+                scanned += piece.len();
+                if scanned > unread {
+                    read(&slot[unread..scanned]);
+                    unread = scanned;
+                }
+            }
+        }
+        read(&slot[unread..]);
+        true
     }
 }
 
@@ -104,8 +124,31 @@ mod tests {
         for at in (0..1000).step_by(2) {
             let mut slot = [0x3c; 1000];
             slot[at + 1] = 0x7c;
-            assert_eq!([2, 3].map(|position| numbers.are_finite(position, &slot)), [at >= 500, at < 500]);
+            assert_eq!([2, 3].map(|position| numbers.are_finite(position, &slot, |_| ())), [at >= 500, at < 500]);
         }
-        assert!(Numbers::default().are_finite(0, &[0xff; 8]));
+        assert!(Numbers::default().are_finite(0, &[0xff; 8], |_| ()));
+    }
+
+    #[test]
+    fn a_number_is_found_on_either_side_of_the_end_of_a_piece() {
+        let numbers = Numbers(vec![vec![(3..2 * PIECE_BYTES + 7, kind("float32"))]]);
+        for at in [PIECE_BYTES - 1, PIECE_BYTES + 3, 2 * PIECE_BYTES + 3] {
+            let mut slot = vec![0; 3 * PIECE_BYTES];
+            slot[at..at + 4].copy_from_slice(&f32::NAN.to_le_bytes());
+            assert!(!numbers.are_finite(0, &slot, |_| ()), "{at}");
+        }
+    }
+
+    #[test]
+    fn each_byte_is_read_once_whatever_the_ranges_are() {
+        let slot: Vec<u8> = (0..101).cycle().take(3 * PIECE_BYTES).collect();
+        let bounds = [0, 5, PIECE_BYTES, 2 * PIECE_BYTES + 1, slot.len(), slot.len() + 1];
+        let ranges = || bounds.into_iter().flat_map(|start| bounds.map(|end| (start..end, kind("bfloat16"))));
+        let pairs = ranges().flat_map(|first| ranges().map(move |second| Numbers(vec![vec![first.clone(), second]])));
+        for numbers in pairs.chain([Numbers::default()]) {
+            let mut read = Vec::new();
+            assert!(numbers.are_finite(0, &slot, |piece| read.extend_from_slice(piece)));
+            assert!(read == slot, "{numbers:?}");
+        }
     }
 }
