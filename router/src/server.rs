@@ -11,7 +11,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use http::Request;
+use http::header::CONNECTION;
+use http::{HeaderValue, Request};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -51,7 +52,7 @@ impl Server {
     /// Size of a connection's buffers for reading, and for copying small writes together. They are kept for the next
     /// answer.
     const BUFFER_BYTES: usize = 64 << 10;
-    /// When a router stops, clients that have just connected have this long to send their first request.
+    /// When a router stops, clients have this long to send a request on a connection that they take to be open.
     const LATE_WITHIN: Duration = Duration::from_secs(1);
 
     /// A server for this listener, which accepts nothing yet.
@@ -165,9 +166,15 @@ impl Accepting {
             // Boxed: as a part of the connection, it would take its full size for as long as an answer is streamed.
             // Allocated first, so that it is built in place: copying it would write kilobytes that are not in use yet.
             Box::into_pin(Box::write(Box::new_uninit(), async move {
-                Ok::<_, Infallible>(gateway.serve(&mut head, body).await.map(|body| lending.lend(body)))
+                let mut response = gateway.serve(&mut head, body).await;
+                if gateway.draining.load(Ordering::Relaxed) {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response.map(|body| lending.lend(body)))
             }))
         });
+        // Each open request holds it, too.
+        let idle_holders = Arc::strong_count(&spent);
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
             .header_read_timeout(self.limits.head_within)
@@ -223,7 +230,16 @@ impl Accepting {
                 }
                 Poll::Pending => ending.poll(cx, |cx| stopped.as_mut().poll(cx)).map(|()| None),
             });
-            let ended = match served.await {
+            let mut ended = served.await;
+            // A request that crosses the end of its connection is lost. So that stays open until a response has said
+            // `Connection: close`, or until its client has been silent for a while.
+            let mut was_idle = false;
+            while ended.is_none() && !was_idle && !cut.is_cancelled() {
+                was_idle = Arc::strong_count(&spent) == idle_holders;
+                let late = timeout(Server::LATE_WITHIN, poll_fn(&mut go_on));
+                ended = cut.run_until_cancelled(late).await.and_then(Result::ok);
+            }
+            let ended = match ended {
                 Some(ended) => Some(ended),
                 None => {
                     connection.as_mut().graceful_shutdown();

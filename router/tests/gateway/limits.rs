@@ -234,6 +234,36 @@ async fn drain_waits_for_requests_and_accepts_no_new_ones() {
 }
 
 #[tokio::test]
+async fn drain_serves_one_more_request_on_a_connection_that_its_client_may_reuse() {
+    let body = chat("hello", true);
+    let request = format!("POST {CHAT} HTTP/1.1\r\nhost: r\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    let read_until = async |socket: &mut TcpStream, end: &str| {
+        let mut response = Vec::new();
+        while !String::from_utf8_lossy(&response).contains(end) {
+            assert_ne!(soon(socket.read_buf(&mut response)).await.unwrap(), 0, "the router closed the connection");
+        }
+    };
+    let mut engine = Engine::start().await;
+    let cluster = Cluster::of(&[&engine], |_| {}).await;
+    let addr = cluster.router.http_addr();
+    let mut socket = TcpStream::connect(addr).await.unwrap();
+    socket.write_all(request.as_bytes()).await.unwrap();
+    let stream = engine.asked().await.stream("text/event-stream");
+    stream.send("data: 1\n\n").await;
+    read_until(&mut socket, "data: 1").await;
+
+    let draining = tokio::spawn(cluster.router.drain(Duration::from_secs(60)));
+    until(async || TcpStream::connect(addr).await.is_err()).await;
+    // The stream outlasts the time that an idle connection gets.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    drop(stream);
+    read_until(&mut socket, "0\r\n\r\n").await;
+    socket.write_all(request.as_bytes()).await.unwrap();
+    tokio::join!(read_until(&mut socket, "connection: close\r\n"), async { engine.asked().await.answer_json("{}") });
+    soon(draining).await.unwrap();
+}
+
+#[tokio::test]
 async fn drain_ends_remaining_answers_with_an_error_event_in_streams() {
     let mut engine = Engine::start().await;
     let cluster = Cluster::of(&[&engine], |_| {}).await;
