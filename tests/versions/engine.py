@@ -6,6 +6,7 @@ tokens up to it. So each step can check everything that a model would read.
 """
 
 import copy
+import gc
 import inspect
 import json
 import os
@@ -32,6 +33,11 @@ from vllm.v1.executor import Executor
 from vllm.v1.outputs import ModelRunnerOutput
 from vllm.v1.request import Request
 from vllm.v1.worker.gpu.kv_connector import get_kv_connector
+
+# vLLM thaws the heap when an engine stops, and collects it whole, as it does at a start. Tests have thousands of engines, so what
+# is imported stays frozen, and they never are.
+gc.freeze()
+gc.freeze = gc.unfreeze = lambda: None
 
 BLOCK = 16
 """Tokens of an engine's block."""
