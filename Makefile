@@ -39,7 +39,8 @@ TEST_TWINS = tests/twins/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 twins_of_classes = first=$(2); for version in $(VLLM); do \
 	SEEDS=$(1) FIRST_SEED=$$first $(TEST_TWINS) test_classes $(abspath $(VERSIONS))/$$version || status=1; first=$$((first + $(3))); done;
 TEST_WHOLE = tests/whole/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
-TEST_PACE = tests/pace/run.sh $(abspath $(ENGINES) $(BUILT)/debug $(VERSIONS)/$(lastword $(VLLM)))
+# Runs Python in tests/pace, with the programs in a folder.
+pace = tests/pace/run.sh $(abspath $(ENGINES) $(1) $(VERSIONS)/$(lastword $(VLLM)))
 TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
 # Folder for ruff, mypy, cargo-deny, mdBook, lychee and, unless it is installed, nextest.
@@ -80,7 +81,7 @@ ENVOY ?= target/envoy
 KUBERNETES ?= target/k8s
 
 # Folder with the binaries of etcd, coredns and Kubernetes, for `make kubernetes`, or of SeaweedFS, for `make objects` (default: PATH).
-# For `make gpu`, `make speeds` and `make rivals`, folder with weft, weft-lab and libweft_kv_native.so. Default: they are built.
+# For `make gpu`, `make pace`, `make speeds` and `make rivals`, folder with weft, weft-lab and libweft_kv_native.so. Default: they are built.
 PROGRAMS ?=
 
 # `make gpu STAND_IN=1` needs no GPU. Otherwise, PYTHON has to have PyTorch.
@@ -167,7 +168,7 @@ stage-twins: versions-tools
 	$(call timed,twins,status=0; $(call twins_of_classes,12,0,0) exit $$status)
 
 stage-pace: versions-tools
-	$(call timed,pace,$(TEST_PACE) -m unittest -v)
+	$(call timed,pace,$(call pace,$(BUILT)/debug) -m unittest -v)
 
 stage-gpu: versions-tools
 	$(call timed,gpu,$(TEST_GPU))
@@ -194,11 +195,11 @@ twins: build versions-tools ## compare engines with weft and without under the s
 	@status=0; $(if $(SEED),$(call twins_of_classes,1,$(SEED),0),$(call twins_of_classes,$(SEEDS),0,$(SEEDS)) \
 		for test in test_whole test_sglang_twins test_served; do $(TEST_TWINS) $$test || status=1; done;) exit $$status
 
-pace: build versions-tools ## measure agents on simulated GPUs, with vLLM's classes, the connector and a node (ARGS='--hosts 70b --memory 2.5')
-	@$(TEST_PACE) bench.py $(ARGS)
+pace: versions-tools $(if $(PROGRAMS),,build) ## measure agents on simulated GPUs, with vLLM's classes, the connector and a node (ARGS='--hosts 70b --memory 2.5'; PROGRAMS=folder of built ones)
+	@$(call pace,$(or $(PROGRAMS),$(BUILT)/debug)) bench.py $(ARGS)
 
 speeds: versions-tools $(if $(PROGRAMS),,release) ## measure loads and saves on one core, beside what `make pace` assumes (PROGRAMS=folder of built ones)
-	@tests/pace/run.sh $(abspath $(ENGINES) $(or $(PROGRAMS),$(dir $(RELEASED))) $(VERSIONS)/$(lastword $(VLLM))) speeds.py
+	@$(call pace,$(or $(PROGRAMS),$(dir $(RELEASED)))) speeds.py
 
 measurements: setup versions-tools ## measure honest and faulty deviations of KV, the checksum of weights, and bytes a token (downloads two small models)
 	$(WEFT_FOR_TESTS) --lib
