@@ -26,6 +26,8 @@ from stream import STREAM
 from verdict import calm_costs, differences, excesses
 
 FIRST_SEED, SEEDS = int(os.environ.get("FIRST_SEED", "0")), int(os.environ.get("SEEDS", "16"))
+KEPT_SEEDS = [587] if SEEDS > 1 else []
+"""Those of rare faults. 587: a burst with more adapters than slots waits for write-backs."""
 
 
 def draw(seed: int) -> tuple[Scenario, str, dict, dict]:
@@ -97,7 +99,7 @@ class Twins(unittest.TestCase):
         logging.getLogger("vllm.weft").disabled = SEEDS > 1
         self.alone, self.with_weft = Counter(), Counter()
         self.dropped_copies = 0
-        for seed in range(FIRST_SEED, FIRST_SEED + SEEDS):
+        for seed in (*range(FIRST_SEED, FIRST_SEED + SEEDS), *KEPT_SEEDS):
             with self.subTest(seed=seed), contextlib.ExitStack() as stack:
                 self.compare(seed, stack)
             if seed % 50 == 49:

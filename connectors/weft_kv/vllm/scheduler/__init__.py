@@ -73,7 +73,7 @@ class SchedulerHalf:
         if tokens is None:
             self._path(request).waits(request)
             if not (tracked and tracked.awaits_check):
-                self._admission.defer()
+                self._admission.defer(request)
         self._lacks_pages = tokens is not None
         self.held.offer(request if tokens else None)
         return tokens

@@ -24,18 +24,21 @@ class Admission:
         self._places = config.scheduler_config.max_num_seqs
         self._keeps_places = not versions.loads_ahead(config)
         self._adapter_slots = config.lora_config.max_loras if config.lora_config else 0
-        self._deferred = 0
+        self._deferred: list[Request] = []
+        self._deferred_before: list[Request] = []
+        """Those of the last step. Their slots are not for earlier requests, which they have passed because they had one."""
         self._adapters: dict[int, LoRARequest] | None = None
 
     def admits(self, request: Request) -> bool:
         """Whether the request would get its turn if those before it were running."""
-        waiting = len(self._loading) + self._deferred
+        waiting = len(self._loading) + len(self._deferred)
         if waiting and self._keeps_places and not self._queue.reserve(waiting):
             return False
         if (lora := request.lora_request) is None:
             return True
         if self._adapters is None:
-            loras = (other.lora_request for other in (*self._queue.running, *self._loading))
+            deferred = (other for other in self._deferred_before if not other.is_finished())
+            loras = (other.lora_request for other in (*self._queue.running, *self._loading, *deferred))
             self._adapters = {other.lora_int_id: other for other in loras if other}
         if lora.lora_int_id not in self._adapters and len(self._adapters) >= self._adapter_slots:
             return False
@@ -47,9 +50,9 @@ class Admission:
         """Those that have a slot, once a request with an adapter was admitted."""
         return list((self._adapters or {}).values())
 
-    def defer(self) -> None:
-        """The last admitted request has to wait for a lookup, or for another's load."""
-        self._deferred += 1
+    def defer(self, request: Request) -> None:
+        """An admitted request has to wait for a lookup, for another's load, or for a write-back."""
+        self._deferred.append(request)
 
     def close(self) -> None:
         """No further request gets pages in this step, so vLLM need not look for the hit of each."""
@@ -58,5 +61,6 @@ class Admission:
     def end_step(self) -> None:
         """The step is scheduled."""
         self._queue.unreserve()
-        self._deferred = 0
+        self._deferred_before = self._deferred
+        self._deferred = []
         self._adapters = None
