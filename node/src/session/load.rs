@@ -124,7 +124,7 @@ impl PendingLoad {
             Wanted::Run => ToEngine::Loaded(Loaded { blocks: hit.blocks }),
             Wanted::Usable => ToEngine::LoadedUsable(hit),
             Wanted::After { reads_need, .. } => {
-                let needs_backing = reads_need && wants_backing && arena.tier().needs_backing();
+                let needs_backing = reads_need && arena.tier().needs_backing();
                 ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room, wants_backing, needs_backing })
             }
         }

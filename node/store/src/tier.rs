@@ -15,6 +15,7 @@ mod offers;
 mod parts;
 mod requested;
 mod resume;
+mod shortage;
 mod spare;
 mod tenants;
 mod turnover;

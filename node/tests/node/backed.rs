@@ -66,10 +66,9 @@ async fn another_engine_and_a_peer_get_them() {
 async fn only_an_engine_that_can_read_it_is_told_that_backing_is_needed() {
     let pressed = Pressed::new().await;
     let earlier = pressed.fleet.engine(0, "of-an-earlier-release").await;
-    for engine in [&earlier, &pressed.engine, &earlier] {
-        for blocks in [prefix(1000..1412), prefix(2000..2100)] {
-            drop(engine.load_after(&blocks, 0, DEADLINE).await);
-        }
+    store(&pressed.engine, &prefix(3000..3300)).await;
+    for engine in [&pressed.engine, &earlier] {
+        drop(engine.load_after(&prefix(1000..1412), 0, DEADLINE).await);
     }
     assert_eq!([&earlier, &pressed.engine].map(NodeClient::wants_backing), [true, true]);
     assert_eq!([&earlier, &pressed.engine].map(NodeClient::needs_backing), [false, true]);

@@ -16,6 +16,7 @@ use std::fmt;
 use hashbrown::HashTable;
 use weft_types::{BlockHash, IndexKey, Owner};
 
+use super::shortage::Shortage;
 use super::{HostTier, Notes};
 use crate::TierChange;
 use crate::disk::Candidate;
@@ -25,8 +26,8 @@ use crate::policy::Standing;
 /// Further blocks are evicted like any other.
 const BACKED_MAX: usize = 1 << 21;
 
-/// Memory of so many times the devices keeps all its mirrors: dropping them would add an eighth, and cost the hottest blocks
-/// whenever an engine is killed. From half of that on, it keeps some.
+/// Memory of so many times the devices keeps all its mirrors, unless it has a [`Shortage`]: dropping them costs the
+/// hottest blocks whenever an engine is killed. From half of that on, it keeps some.
 const AMPLE_MEMORY: usize = 8;
 
 /// An engine's device: one of 64 bits.
@@ -100,11 +101,20 @@ impl HostTier {
     /// Whether it is worth the engines' while to back blocks.
     #[must_use]
     pub fn wants_backing(&self) -> bool {
-        self.slots.len() < self.device_capacity() * AMPLE_MEMORY
+        self.horizon.shortage > Shortage::None || self.slots.len() < self.device_capacity() * AMPLE_MEMORY
+    }
+
+    /// Whether that is so even if their requests have to wait for write-backs.
+    #[must_use]
+    pub fn needs_backing(&self) -> bool {
+        self.horizon.shortage == Shortage::Severe
     }
 
     /// Mirrors that are kept although slots are needed.
     pub(super) fn mirrors_kept(&self) -> usize {
+        if self.horizon.shortage > Shortage::None {
+            return 0;
+        }
         (2 * self.slots.len() / AMPLE_MEMORY).saturating_sub(self.device_capacity())
     }
 

@@ -13,14 +13,14 @@ use weft_attach::SlotIndex;
 use weft_types::BlockHash;
 
 use super::HostTier;
+use super::shortage::{Demand, SEVERE_SHARE, Shortage};
 use crate::recent::{GENERATION_MAX, Recent};
 
 /// At most one in so many loaded blocks is as old as a cold one. This bounds the hits that cold blocks take with them.
 const COLD_SHARE: u64 = 128;
 
-/// More than one in so many are about as old as a *hot* block, or older. An engine saves some five times as fast as it
-/// computes, so losing that share would cost more than waiting for write-backs.
-const HOT_SHARE: u64 = 8;
+/// More than one in so many are about as old as a *hot* block, or older.
+const HOT_SHARE: u64 = SEVERE_SHARE;
 
 /// Ages are counted in so many steps for each doubling.
 const STEPS_PER_DOUBLING: usize = 4;
@@ -48,6 +48,8 @@ pub(super) struct Horizon {
     loaded: [u64; STEPS],
     /// The steps between those of hot blocks and those of cold ones.
     warm: Range<usize>,
+    demand: Demand,
+    pub(super) shortage: Shortage,
 }
 
 impl Horizon {
@@ -58,6 +60,8 @@ impl Horizon {
             evicted: Recent::default(),
             loaded: [0; STEPS],
             warm: 0..STEPS,
+            demand: Demand::default(),
+            shortage: Shortage::None,
         }
     }
 
@@ -108,22 +112,36 @@ impl HostTier {
     pub fn note_prompt(&mut self, lacking: &[BlockHash]) {
         let device_blocks = self.device_capacity();
         self.horizon.prompts = self.horizon.prompts.wrapping_add(1);
+        let mut demand = Demand { requested: lacking.len() as u64, ..Demand::default() };
         for block in lacking {
             if let Some(slot) = self.find_complete(block) {
                 self.horizon.count(self.horizon.used_at[slot.index()], 1);
+                demand.hits += 1;
             } else if let Some((used_at, eviction)) = self.horizon.evicted.take(block.name())
                 // An earlier one would be gone even if all mirrors had made room.
                 && self.held.evicted - eviction <= device_blocks.saturating_sub(self.held.on_device) as u64
             {
                 self.horizon.count(used_at, sample_stride(device_blocks));
+                demand.near_misses += sample_stride(device_blocks);
             }
         }
         self.horizon.review(device_blocks);
+        self.review_shortage(demand, (self.slots.len() + device_blocks) as u64);
+    }
+
+    fn review_shortage(&mut self, prompt: Demand, room: u64) {
+        self.horizon.demand.add(prompt, room);
+        let lasting = match self.horizon.shortage {
+            Shortage::Severe if self.lacks_room_for_hot() => Shortage::Severe,
+            // No mirror makes room while there are cold blocks.
+            Shortage::Severe | Shortage::Mild if self.held.on_device > 0 => Shortage::Mild,
+            _ => Shortage::None,
+        };
+        self.horizon.shortage = self.horizon.demand.shortage(lasting, room);
     }
 
     /// Whether hot blocks would have to make room, if those that only devices have took slots, too.
-    #[must_use]
-    pub fn needs_backing(&self) -> bool {
+    fn lacks_room_for_hot(&self) -> bool {
         let stride = self.slots.len().div_ceil(SAMPLED_SLOTS).max(1);
         let sample = (0..self.ready).step_by(stride).map(SlotIndex);
         let others = sample.filter(|slot| !self.horizon.is_hot(*slot)).count() * stride;
@@ -133,7 +151,8 @@ impl HostTier {
     /// Remembers the age of a block that is evicted.
     pub(super) fn note_eviction(&mut self, slot: SlotIndex) {
         let name = self.slots[slot.index()].block.name();
-        if self.wants_backing() && name.is_multiple_of(sample_stride(self.device_capacity())) {
+        let device_blocks = self.device_capacity();
+        if device_blocks > 0 && name.is_multiple_of(sample_stride(device_blocks)) {
             self.horizon.evicted.insert(name, (self.horizon.used_at[slot.index()], self.held.evicted));
         }
     }

@@ -22,12 +22,12 @@ struct Engine {
 
 impl Engine {
     /// Device and memory are full of prompts that never return.
-    fn full() -> Self {
-        let mut tier = HostTier::new(SLOTS, Box::new(HitYield::new(SLOTS)));
-        tier.set_ready(SLOTS);
+    fn full(slots: u32) -> Self {
+        let mut tier = HostTier::new(slots, Box::new(HitYield::new(slots)));
+        tier.set_ready(slots);
         let device = tier.add_device(DEVICE_BLOCKS, Box::new(drop)).unwrap();
         let mut engine = Self { tier, device, cached: VecDeque::new(), single_prompts: 0, write_backs: 0 };
-        engine.rounds(0..0, 200);
+        engine.rounds(0..0, 2 * slots as usize);
         engine
     }
 
@@ -59,7 +59,9 @@ impl Engine {
             Some(pinned) => self.tier.unpin(pinned.slot).unwrap(),
             None => self.store(&block),
         }
-        self.tier.back(self.device, Owner::NOBODY, &[block]);
+        if self.tier.wants_backing() {
+            self.tier.back(self.device, Owner::NOBODY, &[block]);
+        }
         self.cached.push_back(block);
         pinned.is_some()
     }
@@ -81,7 +83,7 @@ impl Engine {
 
 #[test]
 fn sessions_that_fit_into_memory_are_not_written_back() {
-    let mut engine = Engine::full();
+    let mut engine = Engine::full(SLOTS);
     engine.rounds(0..70, 4);
     assert_eq!(engine.rounds(0..70, 100), (0, 0));
     assert_eq!((engine.tier.held().on_device, engine.tier.needs_backing()), (0, false));
@@ -89,16 +91,25 @@ fn sessions_that_fit_into_memory_are_not_written_back() {
 
 #[test]
 fn sessions_that_need_the_device_too_hit_from_their_second_turn_on() {
-    let mut engine = Engine::full();
-    assert!(!engine.tier.needs_backing(), "nothing has been loaded");
+    let mut engine = Engine::full(SLOTS);
     assert_eq!(engine.rounds(0..135, 1).0, 135);
     assert!((0..135).all(|session| engine.is_hit(session)));
-    assert!(engine.tier.needs_backing());
+}
+
+#[test]
+fn ample_memory_needs_the_device_only_while_that_makes_the_sessions_fit() {
+    let mut engine = Engine::full(4 * SLOTS);
+    for (sessions, is_needed) in [(0..425, true), (0..100, false), (0..425, true), (1000..1900, false)] {
+        engine.rounds(sessions.clone(), 20);
+        assert_eq!(engine.tier.wants_backing(), is_needed, "{sessions:?}");
+        let (misses, write_backs) = engine.rounds(sessions.clone(), 5);
+        assert_eq!((misses == 0, write_backs > 0), (sessions.len() < 440, is_needed), "{sessions:?}");
+    }
 }
 
 #[test]
 fn sessions_that_need_a_quarter_of_the_device_are_mostly_not_written_back() {
-    let mut engine = Engine::full();
+    let mut engine = Engine::full(SLOTS);
     engine.rounds(0..108, 4);
     let (misses, write_backs) = engine.rounds(0..108, 100);
     assert_eq!(misses, 0);
@@ -107,7 +118,7 @@ fn sessions_that_need_a_quarter_of_the_device_are_mostly_not_written_back() {
 
 #[test]
 fn the_horizon_moves_out_when_sessions_return_later() {
-    let mut engine = Engine::full();
+    let mut engine = Engine::full(SLOTS);
     engine.rounds(0..45, 100);
     engine.rounds(100..230, 3);
     assert_eq!(engine.rounds(100..230, 20).0, 0);
