@@ -8,6 +8,9 @@ from hosts import Host
 from serving import serving
 from workload import DECODE_STEPS, GRAIN, LOGS, MEAN_TOKENS, RESTING_SHARE, Agent, team
 
+TIGHT_ROUNDS = 8
+"""Turns of each agent after which `tight` logs have settled: their first misses make a queue, and that makes further ones."""
+
 
 @dataclass(frozen=True)
 class Result:
@@ -21,7 +24,7 @@ class Result:
 
 
 def run(host: Host, memory: float, logs: str, weft: dict | None, *, turns: int, seed: int = 0) -> Result:
-    """Measure so many turns, after half as many. ``memory`` is a multiple of the device's size."""
+    """Measure so many turns, after at least half as many. ``memory`` is a multiple of the device's size."""
     host = host.coarse(GRAIN)
     working, resting = LOGS[logs](memory)
     agents = team(host, resting, RESTING_SHARE, 2 * seed + 1) + team(host, working, 1, 2 * seed)
@@ -31,7 +34,7 @@ def run(host: Host, memory: float, logs: str, weft: dict | None, *, turns: int, 
             engine.add(log, tokens=1)
             engine.finish()
         device, served = engine.device, serve(engine, agents)
-        for _ in range(turns // 2):
+        for _ in range(max(turns // 2, TIGHT_ROUNDS * len(agents) if logs == "tight" and weft is not None else 0)):
             next(served)
         begun, before = device.clock.now, device.counts.copy()
         tokens, waits = zip(*(next(served) for _ in range(turns)), strict=True)

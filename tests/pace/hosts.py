@@ -39,6 +39,11 @@ class Host:
         """How many times as fast a long prompt is loaded as it is computed."""
         return self.load_speed / self.token_bytes / self.prefill_speed
 
+    def at_link_speed(self) -> "Host":
+        """Return the same host, if copies cost weft's code no time."""
+        speed = max(1, self.ranks // 2) * LINK_SPEED
+        return replace(self, load_speed=speed, save_speed=speed)
+
     def coarse(self, grain: int) -> "Host":
         """Return the same host in fewer pages."""
         return replace(
