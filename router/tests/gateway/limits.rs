@@ -246,6 +246,7 @@ async fn drain_serves_one_more_request_on_a_connection_that_its_client_may_reuse
     let mut engine = Engine::start().await;
     let cluster = Cluster::of(&[&engine], |_| {}).await;
     let addr = cluster.router.http_addr();
+    let mut idle = TcpStream::connect(addr).await.unwrap();
     let mut socket = TcpStream::connect(addr).await.unwrap();
     socket.write_all(request.as_bytes()).await.unwrap();
     let stream = engine.asked().await.stream("text/event-stream");
@@ -253,9 +254,8 @@ async fn drain_serves_one_more_request_on_a_connection_that_its_client_may_reuse
     read_until(&mut socket, "data: 1").await;
 
     let draining = tokio::spawn(cluster.router.drain(Duration::from_secs(60)));
-    until(async || TcpStream::connect(addr).await.is_err()).await;
     // The stream outlasts the time that an idle connection gets.
-    tokio::time::sleep(Duration::from_millis(1500)).await;
+    assert_eq!(soon(idle.read(&mut [0])).await.unwrap(), 0);
     drop(stream);
     read_until(&mut socket, "0\r\n\r\n").await;
     socket.write_all(request.as_bytes()).await.unwrap();
