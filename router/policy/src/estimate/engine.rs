@@ -67,6 +67,8 @@ pub(crate) struct Common {
     seen: Seen,
     cache_size: CacheSize,
     mean_in_flight: f64,
+    /// The engines' tokens for one of the router's. A new prompt is equally long at all of them.
+    mean_scale: f64,
 }
 
 impl Common {
@@ -74,11 +76,13 @@ impl Common {
         let has_stepped = all.clone().any(|one| one.stepped.is_some());
         let is_shared = all.clone().any(|one| one.others.in_flight > 0);
         let in_flight: f64 = all.clone().map(|one| one.held().requests).sum();
+        let count = all.clone().count().max(1) as f64;
         Self {
             speeds: CommonSpeeds::of(all.clone().map(|one| &one.speeds), has_stepped, is_shared, priors),
             seen: Seen::at_any(all.clone().map(|one| &one.limits.first_tokens.seen)),
             cache_size: CacheSize::of_all(all.clone().map(|one| one.cache.size)),
-            mean_in_flight: in_flight / all.count().max(1) as f64,
+            mean_in_flight: in_flight / count,
+            mean_scale: all.map(|one| one.cache.scale.of(1.0)).sum::<f64>() / count,
         }
     }
 }
@@ -195,7 +199,7 @@ impl EngineState {
             overlap: Overlap { device_tokens: cached.max(coming), ..Overlap::default() },
             guessed_tokens: cached.max(coming),
             shared_tokens,
-            added_kv_tokens: self.cache.scale.of((ask.tokens - shared_tokens).into()),
+            added_kv_tokens: common.mean_scale * f64::from(ask.tokens - shared_tokens),
             evicts: !self.cache.freed.is_unused(ask.tokens, self.limits.memory_tokens.unwrap_or(0.0) as u64),
             adapter_seconds: ask.adapter.map_or(0.0, |adapter| self.adapters.load_seconds(adapter)),
             link_seconds: 0.0,

@@ -44,3 +44,21 @@ fn an_engine_is_not_taken_to_have_a_chat_that_has_left_its_node() {
     let [former, present] = [0, 1].map(|at| decision.considered[at].terms.cost_without_nodes_seconds);
     assert!((former - present).abs() < 1e-9, "a router without nodes would not know: {former} and {present}");
 }
+
+#[test]
+fn a_chat_does_not_leave_the_engine_that_has_shown_its_length_to_be_underestimated() {
+    let mut fleet = Fleet::new(Policy::Weft, PRIORS);
+    let now = Instant::now();
+    let ticket = fleet.decide(now, &ask(200), &[candidate("home")], 0).unwrap().ticket;
+    fleet.counted(ticket, 800);
+    fleet.ended(now, ticket);
+    let nodes: [(NodeId, u32); 1] = [("home".parse().unwrap(), 800)];
+    let engines = [("home", 800), ("other", 0)].map(|(name, device_tokens)| Candidate {
+        node: name.parse().ok(),
+        nodes: &nodes,
+        memory_tokens: 4000,
+        device_tokens,
+        ..candidate(name)
+    });
+    assert_eq!(fleet.decide(now, &ask(1000), &engines, 0).unwrap().endpoint().to_string(), "home");
+}
