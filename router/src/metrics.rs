@@ -63,6 +63,9 @@ metrics! {
         /// probes or requests, and gets none; asleep: vLLM sleeps; paused: by an operator; unready: its pod is
         /// terminating or not ready; replaced: another engine has its address.
         endpoints: IntGaugeVec("weft_router_endpoints"; "state"),
+        /// Pods that were given weft and are ready, but whose engine has not attached to a node. One counts if it is in
+        /// a Service of engines, or if no such pod of its namespace has attached.
+        unattached_pods: IntGauge("weft_router_unattached_pods"),
         hints: HintCounts,
         keeps: KeepCounts,
         engine_prompts: TrackCounts,

@@ -55,6 +55,8 @@ pub struct FoundEngine {
 pub struct Found {
     pub(crate) engines: Vec<FoundEngine>,
     pub(crate) pods: Vec<FoundPod>,
+    /// The models that are configured for its Services, whether these have pods or not.
+    pub(crate) service_models: Vec<String>,
 }
 
 /// What each source has found; `None`: it has not answered yet.
@@ -143,7 +145,7 @@ impl From<&EndpointConfig> for FoundEngine {
 
 impl From<Vec<FoundEngine>> for Found {
     fn from(engines: Vec<FoundEngine>) -> Self {
-        Self { engines, pods: Vec::new() }
+        Self { engines, ..Self::default() }
     }
 }
 

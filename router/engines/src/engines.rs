@@ -36,7 +36,9 @@ use crate::discovery::{FoundEngine, Pods, Sources};
 use crate::endpoint::{Endpoint, Program, place, trimmed};
 use crate::kv_events::Published;
 use crate::models::{Aliases, Models, Tokenizers};
+use crate::services::Services;
 use crate::tls::Trust;
+use crate::unattached;
 use crate::upstream::Upstream;
 
 /// Flags by which operators pause endpoints. They outlive the engine: if it comes back, it is still paused.
@@ -53,6 +55,7 @@ pub struct Engines {
     config: EnginesConfig,
     published: Option<Arc<Published>>,
     known: BTreeMap<EndpointId, Engine>,
+    services: Services,
     /// The models that these engines serve.
     models: Arc<Models>,
     /// Flags by which operators pause them.
@@ -91,7 +94,7 @@ impl Engines {
         tokenizers: watch::Receiver<Tokenizers>,
         published: Option<Arc<Published>>,
     ) -> Self {
-        let (known, models, paused, faults, newly_listed) = Default::default();
+        let (known, services, models, paused, faults, newly_listed) = Default::default();
         Self {
             rosters,
             sources,
@@ -101,6 +104,7 @@ impl Engines {
             config,
             published,
             known,
+            services,
             models,
             paused,
             faults,
@@ -183,6 +187,7 @@ impl Engines {
             }
         }
         let mut listed = BTreeMap::new();
+        let mut in_sources = BTreeSet::new();
         for (name, one) in found {
             let place = one.place();
             let ids = match places.get(&place) {
@@ -211,6 +216,7 @@ impl Engines {
             for id in &ids {
                 self.keep(id, one.clone(), None, &mut old);
             }
+            in_sources.extend(ids);
         }
         for engine in self.known.values().filter(|engine| !engine.endpoint.is_registered) {
             // They stay separate, since different names with one address may also be engines behind one proxy.
@@ -226,14 +232,16 @@ impl Engines {
         for Engine { endpoint, found, .. } in self.known.values() {
             endpoint.key.store(found.key.clone());
         }
-        self.follow_pods();
+        let unattached_pods = self.follow_pods(&roster, &in_sources);
         self.paused.lock().retain(|id, paused| self.known.contains_key(id) || paused.load(Ordering::Relaxed));
         if let Some(published) = &self.published {
             published.keep(&self.known);
         }
         let tokenizers = self.tokenizers.borrow_and_update().clone();
-        let models =
-            Models::new(&roster, &self.known, &tokenizers, &self.config.aliases, &self.models, &mut self.faults);
+        let aliases = &self.config.aliases;
+        let mut models =
+            Models::new(&roster, &self.known, &self.services, &tokenizers, aliases, &self.models, &mut self.faults);
+        models.unattached_pods = unattached_pods;
         self.check_aliases(&models);
         for fault in self.faults.difference(&faults) {
             warn!("{fault}");
@@ -242,16 +250,20 @@ impl Engines {
         Arc::clone(&self.models)
     }
 
-    /// Tells each engine whether its pod is ready, whichever source knows the engine.
-    fn follow_pods(&self) {
+    /// Tells each engine whether its pod is ready, whichever source knows the engine, and follows the Services. Returns the
+    /// number of pods whose engine has not attached.
+    fn follow_pods(&mut self, roster: &Roster, in_sources: &BTreeSet<EndpointId>) -> usize {
         let sources = self.sources.borrow();
-        let pods = Pods::new(sources.iter().flatten().flat_map(|found| &found.pods));
+        let sources: Vec<_> = sources.iter().flatten().collect();
+        let pods = Pods::new(sources.iter().flat_map(|found| &found.pods));
         for (id, engine) in &self.known {
-            let is_unready = engine.found.at.or(engine.looked_up).is_some_and(|at| pods.is_unready(id, at));
+            let is_unready = engine.address().is_some_and(|at| pods.is_unready(id, at));
             if engine.endpoint.set_unready(is_unready) {
                 info!(endpoint = %id, ready = !is_unready, "an engine's pod has changed: ready ones are preferred");
             }
         }
+        self.services.update(&sources, roster, &self.known, in_sources, &self.models);
+        unattached::pods(&sources, &self.known).len()
     }
 
     /// Reports models in `aliases` that no engine serves, once all engines have listed theirs.

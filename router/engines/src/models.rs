@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::endpoint::{Endpoint, Program};
 use crate::engines::Engine;
 use crate::model_counts::ModelCounts;
+use crate::services::Services;
 
 /// The tokenizer of a configured model, or why there is none, for the log.
 pub type Tokenizer = Result<Arc<ModelFiles>, &'static str>;
@@ -49,6 +50,8 @@ pub struct Models {
     missed: BTreeMap<String, (Arc<Model>, Option<Instant>)>,
     /// Whether tokenizers on this host are still being loaded.
     pub awaits_tokenizers: bool,
+    /// Pods that were given weft, and serve without having attached to a node.
+    pub unattached_pods: usize,
 }
 
 /// A model, under the name that requests use.
@@ -144,15 +147,22 @@ impl ModelCard {
 impl Models {
     /// The models that these engines serve, according to their contracts and their own lists. Faults are added to
     /// `faults`.
-    pub fn new(
+    pub(crate) fn new(
         roster: &Roster,
         engines: &BTreeMap<EndpointId, Engine>,
+        services: &Services,
         tokenizers: &Tokenizers,
         aliases: &Aliases,
         before: &Self,
         faults: &mut BTreeSet<String>,
     ) -> Self {
-        let mut building = Building { tokenizers, models: BTreeMap::new(), mismatched: BTreeSet::new() };
+        let mut building = Building {
+            services,
+            tokenizers,
+            models: BTreeMap::new(),
+            mismatched: BTreeSet::new(),
+            left_out: BTreeMap::new(),
+        };
         // Engines of the roster first: it says more about their models.
         let (registered, found): (Vec<_>, Vec<_>) = engines.values().partition(|engine| engine.endpoint.is_registered);
         for engine in &registered {
@@ -190,6 +200,7 @@ impl Models {
             unlisted: unlisted.iter().map(|engine| Arc::clone(&engine.endpoint)).collect(),
             missed,
             awaits_tokenizers: tokenizers.values().any(|one| one.as_ref().is_err_and(|reason| *reason == LOADING)),
+            unattached_pods: 0,
         }
     }
 
@@ -388,10 +399,13 @@ impl Model {
 
 /// Models that are being built, from one engine after the other.
 struct Building<'t> {
+    services: &'t Services,
     tokenizers: &'t Tokenizers,
     models: BTreeMap<String, Model>,
     /// Names of models whose engines have another tokenizer or chat template than the router.
     mismatched: BTreeSet<String>,
+    /// Engines that are not in the Service of one of their models, with that model.
+    left_out: BTreeMap<EndpointId, String>,
 }
 
 impl Building<'_> {
@@ -401,6 +415,9 @@ impl Building<'_> {
         let id = contract.id();
         let tier_tokens = node.map_or(0, |node| tier_tokens(node, contract));
         for name in names(contract) {
+            if !self.admits(engine, name) {
+                continue;
+            }
             let files = files(self.tokenizers, name, Some(&key)).and_then(|files| files.as_ref().ok());
             if files.is_some_and(|files| !agree(contract, files)) {
                 self.mismatched.insert(name.clone());
@@ -414,7 +431,9 @@ impl Building<'_> {
     /// Adds the models of an engine whose connector is off. Its contract only names them: it loads nothing from its node.
     fn without_connector(&mut self, contract: &Contract, engine: &Engine) {
         for name in names(contract) {
-            self.model(name).serve(Served::plain(engine), None);
+            if self.admits(engine, name) {
+                self.model(name).serve(Served::plain(engine), None);
+            }
         }
     }
 
@@ -423,6 +442,9 @@ impl Building<'_> {
         let key = engine.key();
         let base = self.with_connector(engine);
         for card in engine.cards() {
+            if !self.admits(engine, &card.id) {
+                continue;
+            }
             // An adapter has other blocks than its base model, and only a connector can tell them.
             let (served, key) = match card.parent {
                 Some(_) => base.clone().unwrap_or_else(|| (Served::plain(engine), None)),
@@ -443,11 +465,25 @@ impl Building<'_> {
         })
     }
 
+    fn admits(&mut self, engine: &Engine, model: &str) -> bool {
+        let is_admitted = self.services.admit(&engine.endpoint.id, model);
+        if !is_admitted {
+            self.left_out.entry(engine.endpoint.id.clone()).or_insert_with(|| model.to_owned());
+        }
+        is_admitted
+    }
+
     fn model(&mut self, name: &str) -> &mut Model {
         self.models.entry(name.to_owned()).or_insert_with(|| Model { name: name.to_owned(), ..Model::default() })
     }
 
     fn finish(self, faults: &mut BTreeSet<String>) -> BTreeMap<String, Arc<Model>> {
+        for (id, model) in &self.left_out {
+            faults.insert(format!(
+                "endpoint {id} gets no requests for model {model}, since it is in none of that model's Services. If it \
+                 should, add its Service to `kubernetes`, or itself to `endpoints`"
+            ));
+        }
         let finished = |(name, mut model): (String, Model)| {
             let is_mismatched = self.mismatched.contains(&name);
             model.served.sort_by_cached_key(|served| served.endpoint.id.clone());
@@ -496,7 +532,7 @@ fn tier_tokens(node: &NodeSpec, contract: &Contract) -> u64 {
 }
 
 /// Names of a contract's model in requests. Engines need not know the name that its blocks are hashed under.
-fn names(contract: &Contract) -> &[String] {
+pub(crate) fn names(contract: &Contract) -> &[String] {
     if contract.aliases.is_empty() { std::slice::from_ref(&contract.model_key.model) } else { &contract.aliases }
 }
 

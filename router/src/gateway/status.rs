@@ -106,5 +106,6 @@ impl Gateway {
         }
         let states: Vec<_> = self.endpoint_states().into_iter().map(|(state, _)| state).collect();
         self.metrics.endpoints(&states);
+        self.metrics.overall.unattached_pods.set(i64::try_from(models.unattached_pods).unwrap_or(i64::MAX));
     }
 }

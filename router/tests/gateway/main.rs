@@ -37,6 +37,7 @@ mod prefix;
 mod priority;
 mod programs;
 mod responses;
+mod services;
 mod sessions;
 mod tails;
 mod tls;

@@ -31,14 +31,26 @@ impl<'a> Pods<'a> {
 
     /// Whether an engine's pod is known, and not ready.
     pub(crate) fn is_unready(&self, engine: &EndpointId, at: SocketAddr) -> bool {
-        let is_named_after = |pod: &FoundPod| {
-            let rest = engine.name().as_str().strip_prefix(pod.name.name().as_str());
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '-']))
-        };
+        let likeliest = self.possible(engine, at).max_by_key(|pod| (pod.gives_name_to(engine), pod.is_ready));
+        likeliest.is_some_and(|pod| !pod.is_ready)
+    }
+
+    /// Whether an engine's pod is in a Service with ports, ready or not.
+    pub(crate) fn is_in_service(&self, engine: &EndpointId, at: SocketAddr) -> bool {
+        self.possible(engine, at).any(|pod| !pod.ports.is_empty())
+    }
+
+    /// The pods in which an engine may run.
+    fn possible(&self, engine: &EndpointId, at: SocketAddr) -> impl Iterator<Item = &&'a FoundPod> {
         let there = self.0.get(&at.ip()).into_iter().flatten();
-        let possible =
-            there.filter(|pod| pod.ports.is_empty() || pod.ports.contains(&at.port()) || is_named_after(pod));
-        possible.max_by_key(|pod| (is_named_after(pod), pod.is_ready)).is_some_and(|pod| !pod.is_ready)
+        there.filter(move |pod| pod.ports.is_empty() || pod.ports.contains(&at.port()) || pod.gives_name_to(engine))
+    }
+}
+
+impl FoundPod {
+    fn gives_name_to(&self, engine: &EndpointId) -> bool {
+        let rest = engine.name().as_str().strip_prefix(self.name.name().as_str());
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '-']))
     }
 }
 

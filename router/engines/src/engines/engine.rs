@@ -23,7 +23,7 @@ pub struct Engine {
     /// The node that has registered it.
     pub(crate) host: Option<NodeId>,
     /// That node does not report for it now.
-    pub(super) is_orphan: bool,
+    pub(crate) is_orphan: bool,
     /// Address that the name in its URL resolved to when it was last asked.
     pub(super) looked_up: Option<SocketAddr>,
     /// When it was found.
@@ -46,6 +46,11 @@ impl Engine {
 
     pub(crate) fn has_yet_to_list(&self) -> bool {
         self.lists_models && self.listed.is_empty()
+    }
+
+    /// Its IP address and port, once they are known.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.found.at.or(self.looked_up)
     }
 
     /// Where it is: according to its URL, and the address that the name in it resolved to.

@@ -152,14 +152,16 @@ impl Slices {
     /// The engines, and all pods.
     pub(super) fn found(&self, config: &KubernetesConfig) -> Found {
         let mut pods = Vec::new();
+        let mut service_models = config.models.clone();
         for slice in self.by_name.values() {
+            service_models.extend(slice.model(config).cloned());
             let ports = slice.ports(config);
             for pod in slice.endpoints.iter().flatten() {
                 let is_ready = pod.conditions.is_ready();
                 pods.extend(pod.identity().map(|(name, ip)| FoundPod { name, ip, ports: ports.clone(), is_ready }));
             }
         }
-        Found { engines: self.engines(config), pods }
+        Found { engines: self.engines(config), pods, service_models }
     }
 
     /// Engines that are ready. Those of one pod have its name, and different ports. A pod may be in several slices: while
@@ -196,6 +198,11 @@ impl Slice {
         of_engines(self.ports.as_deref().unwrap_or_default(), config.port.as_deref())
     }
 
+    /// The model that its Service names by a label.
+    fn model(&self, config: &KubernetesConfig) -> Option<&String> {
+        self.metadata.labels.get(config.model_label.as_ref()?)
+    }
+
     fn has_ready_pod(&self) -> bool {
         self.endpoints.iter().flatten().any(|pod| pod.conditions.is_ready())
     }
@@ -203,8 +210,7 @@ impl Slice {
     /// Engines of the pods whose conditions `serve`, each with its number in its pod, from 0.
     fn engines(&self, config: &KubernetesConfig, serve: fn(&Conditions) -> bool) -> Vec<(u16, FoundEngine)> {
         let ports = self.ports(config);
-        let label = config.model_label.as_ref().and_then(|label| self.metadata.labels.get(label));
-        let models = label.map_or_else(|| config.models.clone(), |model| vec![model.clone()]);
+        let models = self.model(config).map_or_else(|| config.models.clone(), |model| vec![model.clone()]);
         let scheme = if config.tls { "https" } else { "http" };
         let marks = &config.marks;
         let mut engines = Vec::new();
