@@ -14,9 +14,11 @@ import torch
 
 from weft_kv import staging
 from weft_kv.errors import logged
+from weft_kv.injected import failures
 from weft_kv.injected import vllm as injected
 from weft_kv.injected.start import Start
 from weft_kv.settings import Settings
+from weft_kv.vllm import bound_address
 from weft_kv.vllm.internals import shutdown, startup, versions
 
 logger = logging.getLogger("vllm.weft")
@@ -26,6 +28,8 @@ logger = logging.getLogger("vllm.weft")
 def install() -> None:
     """Observe the layers that this process builds from now on, and let vLLM find the connector by its name alone."""
     startup.observe_arguments(_configure)
+    if Start.of_pod():
+        failures.watch(logging.getLogger("vllm"))
     torch.nn.modules.module.register_module_parameter_registration_hook(_on_parameter)
     try:
         startup.register_connector("WeftConnector", "weft_kv.vllm")
@@ -34,7 +38,11 @@ def install() -> None:
 
 
 def _configure(arguments: object, as_given: Callable[[], object]) -> object:
-    config = injected.configure(start, arguments, as_given) if (start := Start.of_pod()) else as_given()
+    start = Start.of_pod()
+    if start or "weft" in repr(getattr(arguments, "kv_transfer_config", None)).lower():
+        with logged(logger, "routers may get a wrong URL for this engine: set WEFT_URL"):
+            bound_address.note()
+    config = injected.configure(start, arguments, as_given) if start else as_given()
     if (transfer := getattr(config, "kv_transfer_config", None)) is not None:
         with logged(logger, "a stop of this engine will lose the blocks that only its device has"):
             if any(given.get("write_back", True) for given in _connectors(vars(transfer))):

@@ -1,14 +1,18 @@
 """An engine whose arguments say nothing of weft, in a pod that asks for it. `make kubernetes` has real pods."""
 
 import json
+import logging
 import os
+import socket
 import urllib.request
 from unittest import mock
 
-from vllm.config import KVTransferConfig
+from vllm.config import KVTransferConfig, set_current_vllm_config
 from vllm.engine.arg_utils import EngineArgs
+from vllm.model_executor.model_loader import get_model_loader
 from weft_kv import endpoint
-from weft_kv.injected import start
+from weft_kv.injected import failures, start
+from weft_kv.vllm import names
 from weft_kv.vllm.internals import versions
 
 from fixture import Fixture
@@ -47,9 +51,34 @@ class Injected(Fixture):
         with urllib.request.urlopen(f"http://{self.node.admin}/state") as state:
             self.assertEqual([one["endpoint"] for one in json.load(state)["engines"]], ["vllm-0.a", "vllm-0.b"])
 
-    def test_a_start_after_a_failed_one_is_without_weft(self):
-        self.assertEqual([self.configured().kv_transfer_config is not None for _ in range(3)], [True, False, True])
-        await_that("the node knows why", lambda: "the last start with weft has failed" in self.node.log.read_text())
+    def test_a_start_after_two_failed_ones_is_without_weft(self):
+        self.assertEqual([self.configured().kv_transfer_config is not None for _ in range(4)], [True, True, False, True])
+        await_that("the node knows why", lambda: "the last starts with weft have failed" in self.node.log.read_text())
+
+    def test_starts_that_lack_their_weights_do_not_count(self):
+        logger = logging.getLogger("engine")
+        failures.watch(logger)
+        model = mock.Mock(spec=["load_weights", "named_parameters"], load_weights=list, named_parameters=list)
+        for _ in range(4):
+            with mock.patch.dict(os.environ):
+                config = EngineArgs(model=str(self.model), skip_tokenizer_init=True).create_engine_config()
+                self.assertIsNotNone(config.kv_transfer_config)
+                try:
+                    with set_current_vllm_config(config):
+                        get_model_loader(config.load_config).load_weights(model, config.model_config)
+                except RuntimeError:
+                    logger.exception("EngineCore failed to start.")
+
+    def test_a_connector_may_be_given_as_a_dict(self):
+        other = {"kv_connector": "ExampleConnector", "kv_role": "kv_both"}
+        connectors = self.configured(kv_transfer_config=other).kv_transfer_config.kv_connector_extra_config["connectors"]
+        self.assertEqual([one["kv_connector"] for one in connectors], ["ExampleConnector", "WeftConnector"])
+
+    def test_a_launcher_of_its_own_registers_the_port_that_it_has_bound(self):
+        with socket.socket() as server, socket.create_server(("127.0.0.1", 0)), mock.patch.dict(os.environ):
+            server.bind(("127.0.0.1", 0))
+            EngineArgs(model=str(self.model), skip_tokenizer_init=True).create_engine_config()
+            self.assertEqual(names.address_of(["serve.py", "--port=1"]), endpoint.Address(*server.getsockname()))
 
     def test_an_engine_that_takes_no_connector_starts_without(self):
         with mock.patch.dict(os.environ, PYTORCH_CUDA_ALLOC_CONF="expandable_segments:True"):

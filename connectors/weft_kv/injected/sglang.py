@@ -9,6 +9,7 @@ import logging
 from typing import Any, Final
 
 from weft_kv.endpoint import Address
+from weft_kv.injected import failures
 from weft_kv.injected.start import Start
 
 logger = logging.getLogger("sglang.weft")
@@ -24,6 +25,7 @@ def install() -> None:
     """Step in where the command line becomes the server's arguments."""
     if (start := Start.of_pod()) is None:
         return
+    failures.watch(logging.getLogger("sglang"))
     arguments = importlib.import_module("sglang.srt.server_args").ServerArgs
     create = arguments.from_cli_args.__func__
 
@@ -38,6 +40,7 @@ def install() -> None:
 
 
 def _changes(start: Start, given: dict[str, Any]) -> dict[str, Any]:
+    start.await_signal()
     if "WeftStorage" in (given["hicache_storage_backend_extra_config"] or ""):
         return {}
     if reason := _conflict(given) or start.begin(hosts=given["nnodes"]):

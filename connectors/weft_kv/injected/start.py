@@ -1,12 +1,7 @@
-"""One start of an engine in an injected pod: whether it uses weft. Its first process decides, and the others inherit that.
-
-Not every conflict shows in the arguments: SGLang may lack the memory for its own pool, say. So a file in the pod's volume marks
-a start until it has come as far as weft's connector. A container that finds the mark has failed before, and leaves weft out.
-"""
+"""One start of an engine in an injected pod: whether it uses weft. Its first process decides, and the others inherit that."""
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import importlib
 import json
@@ -19,11 +14,12 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from weft_kv import endpoint, off
+from weft_kv.injected import failures, shell
 
 VOLUME: Final = Path(__file__).parents[3]
 
-_MARK: Final = "WEFT_START_MARK"
-"""Variable with the path of the mark."""
+_FIRST_PROCESS: Final = "WEFT_FIRST_PROCESS"
+"""Variable by which the engine's further processes know that they are such."""
 _LEFT_OUT: Final = "WEFT_LEFT_OUT"
 """Variable that is set once weft is left out."""
 
@@ -47,33 +43,30 @@ class Start:
             return None
 
     def begin(self, *, hosts: int) -> str:
-        """Mark this start. Returns why weft has to be left out, if it has. Ranks on several ``hosts`` all have to do the same."""
+        """Count this start. Returns why weft has to be left out, if it has. Ranks on several ``hosts`` have to do the same."""
         if reason := os.environ.get(_LEFT_OUT):
             return reason
         try:
             importlib.import_module("weft_kv._native")
         except ImportError as error:
             return f"its library does not load in this image ({error}): it needs glibc 2.34"
-        if hosts > 1 or _MARK in os.environ:
-            return ""
-        # A container may run several engines.
-        mark = VOLUME / f"starting-{self.container}-{hashlib.sha256(repr(sys.argv).encode()).hexdigest()[:16]}"
-        os.environ[_MARK] = str(mark)
-        if mark.exists():
-            return "the last start with weft has failed: see `kubectl logs --previous`, and delete the pod to try again"
-        with contextlib.suppress(OSError):
-            mark.touch()
+        if hosts == 1 and not failures.is_counted() and failures.count(self._file("starting")) >= failures.FAILURES_MAX:
+            return "the last starts with weft have failed: see `kubectl logs --previous`, and delete the pod to try again"
         return ""
+
+    def await_signal(self) -> None:
+        """Have the engine's first process told when the pod terminates."""
+        if _FIRST_PROCESS not in os.environ:
+            os.environ[_FIRST_PROCESS] = str(os.getpid())
+            shell.note_process(self._file("pid"))
 
     def leave_out(self, logger: logging.Logger, reason: str, address: endpoint.Address, models: Sequence[str]) -> None:
         """Report, once, that the engine runs without weft. The next start tries again."""
-        unmark()
+        failures.forget()
         if _LEFT_OUT not in os.environ:
             os.environ[_LEFT_OUT] = reason
             off.report(logger, endpoint.placed(self.settings, address, None, owner=off), reason, models=models)
 
-
-def unmark() -> None:
-    """Note that weft has not kept the engine from starting."""
-    with contextlib.suppress(KeyError, OSError):
-        Path(os.environ[_MARK]).unlink()
+    def _file(self, kind: str) -> Path:
+        """Return the path of a file that is this engine's alone. A container may run several."""
+        return VOLUME / f"{kind}-{self.container}-{hashlib.sha256(repr(sys.argv).encode()).hexdigest()[:16]}"

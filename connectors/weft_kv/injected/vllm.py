@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from weft_kv.injected import failures
 from weft_kv.injected.start import Start
 from weft_kv.vllm import names
 from weft_kv.vllm.internals import versions
@@ -19,6 +20,7 @@ logger = logging.getLogger("vllm.weft")
 
 def configure(start: Start, arguments: Any, create: Callable[[], Any]) -> Any:  # noqa: ANN401 - vLLM's
     """Return the configuration with weft if vLLM accepts that, and else the user's."""
+    start.await_signal()
     # Otherwise, SIGTERM aborts the requests that run.
     if getattr(arguments, "shutdown_timeout", None) == 0:
         arguments.shutdown_timeout = start.drain_seconds
@@ -38,6 +40,7 @@ def configure(start: Start, arguments: Any, create: Callable[[], Any]) -> Any:  
             # Pydantic appends the arguments, which may have secrets.
             reason = "vLLM does not take the connector: " + " ".join(str(error).partition(" [type=")[0].split())
             vars(arguments).update(given)
+            failures.forget()
         else:
             arguments.kv_transfer_config = transfer
             logger.info("weft: adding the connector to the engine's arguments, as the pod asks")
@@ -59,8 +62,11 @@ def _with_weft(given: Any, settings: Mapping[str, Any]) -> Any:  # noqa: ANN401 
         "kv_role": "kv_both",
         "kv_connector_extra_config": dict(settings),
     }
+    config_of = importlib.import_module("vllm.config").KVTransferConfig
+    if isinstance(given, Mapping):
+        given = config_of(**given)
     if given is None or given.kv_connector is None:
-        return importlib.import_module("vllm.config").KVTransferConfig(**weft)
+        return config_of(**weft)
     several = copy.deepcopy(given)
     if given.kv_connector != "MultiConnector":
         # vLLM passes the ID on by itself.

@@ -18,7 +18,7 @@ from sglang.srt.mem_cache import hicache_storage
 
 from weft_kv import endpoint, off
 from weft_kv.errors import logged
-from weft_kv.injected.start import unmark
+from weft_kv.injected import failures
 from weft_kv.settings import Settings
 from weft_kv.sglang.hooks import Hooks
 from weft_kv.sglang.log import logger
@@ -86,7 +86,7 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
     @_guarded()
     def register_mem_pool_host(self, mem_pool_host: HostKVCache) -> None:
         """Take the pool of keys and values, which SGLang has allocated."""
-        unmark()
+        failures.forget()
         self._pools["kv"] = self.mem_pool_host = mem_pool_host
 
     @_guarded()

@@ -21,7 +21,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
 
 from weft_kv import endpoint
 from weft_kv.errors import logged
-from weft_kv.injected.start import unmark
+from weft_kv.injected import failures
 from weft_kv.settings import Settings
 from weft_kv.vllm import idle, names, start
 from weft_kv.vllm.internals import layout, shutdown, versions
@@ -142,7 +142,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     @hook()
     def bind_kv_cache_manager(self, kv_cache_manager: object) -> None:
         """The KV cache is allocated, and all ranks have registered it. Weft serves the engine only if each can load and save."""
-        unmark()
+        failures.forget()
         self._core = Core()
         exit_seconds = self._core.config.shutdown_timeout
         is_extended = shutdown.restore(self._core.config)

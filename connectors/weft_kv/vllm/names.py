@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import yaml
 
 from weft_kv import endpoint
+from weft_kv.vllm import bound_address
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
@@ -58,6 +59,8 @@ def address_of(command: list[str]) -> endpoint.Address:
         parser.add_argument(*flags, default=argparse.SUPPRESS)
     # The flags of another program that embeds vLLM may mean anything.
     is_server = command[1:2] == ["serve"] or any(name.endswith("api_server.py") for name in command[:1])
+    if not is_server and (bound := bound_address.noted()):
+        return endpoint.Address(*bound, has_tls=any(word.startswith(("--ssl-certfile", "--ssl_certfile")) for word in command))
     try:
         options = vars(parser.parse_known_args(command[1:] if is_server else [])[0])
         in_file = yaml.safe_load(Path(options["config"]).read_bytes()) if "config" in options else None
