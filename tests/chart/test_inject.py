@@ -64,6 +64,72 @@ def test_all_ranks_of_a_group_get_weft_or_none():
     assert json.loads(inject(json.dumps(thing)).stdout) == thing
 
 
+def template(labels=None, **engine) -> dict:
+    return {"metadata": {"labels": labels or {}}, "spec": {"containers": [ENGINE | engine]}}
+
+
+def has_weft(one: dict) -> bool:
+    return "weft/injected" in one["metadata"]["labels"]
+
+
+def test_templates_are_found_wherever_they_are():
+    job = {"kind": "CronJob", "spec": {"jobTemplate": {"spec": {"template": template()}}}}
+    assert has_weft(injected(job)["spec"]["jobTemplate"]["spec"]["template"])
+    roles = [template(), template(image="gateway"), template({"weft/inject": "false"})]
+    storm = {"kind": "StormService", "spec": {"template": {"spec": {"roles": [{"template": one} for one in roles]}}}}
+    assert [has_weft(role["template"]) for role in injected(storm)["spec"]["template"]["spec"]["roles"]] == [True, False, False]
+
+
+def test_all_gpus_of_a_ray_cluster_get_weft_or_none():
+    gpu = {"image": "ray", "resources": {"limits": {"nvidia.com/gpu": 1}}}
+    groups = [{"template": one} for one in (template({"weft/inject": "true"}, **gpu), template(**gpu), template(image="ray"))]
+    thing = {"kind": "RayCluster", "spec": {"headGroupSpec": {"template": template(image="ray")}, "workerGroupSpecs": groups}}
+    spec = injected(thing)["spec"]
+    assert [has_weft(one["template"]) for one in (spec["headGroupSpec"], *spec["workerGroupSpecs"])] == [False, True, True, False]
+    groups[1]["template"]["metadata"]["labels"]["weft/inject"] = "false"
+    done = inject(json.dumps(thing))
+    assert json.loads(done.stdout) == thing and b"only some ask for weft" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("spec", "at"),
+    [
+        ({"containers": [ENGINE]}, "/spec/containers/0"),
+        ({"template": {"containers": [ENGINE]}}, "/spec/template/containers/0"),
+        ({"engineConfig": {"runner": ENGINE}}, "/spec/engineConfig/runner"),
+    ],
+)
+def test_an_engine_without_a_template_is_named(spec, at):
+    runtime = {"kind": "ServingRuntime", "metadata": {"name": "a"}, "spec": spec}
+    done = inject(yaml.safe_dump_all([pod(), runtime]))
+    assert done.returncode == 77 and f"ServingRuntime/a at {at} is left as it is" in done.stderr.decode()
+    assert list(yaml.safe_load_all(done.stdout))[1] == runtime
+    runtime["metadata"]["labels"] = {"weft/inject": "false"}
+    assert inject(yaml.safe_dump_all([pod(), runtime])).returncode == 0
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        yaml.safe_dump_all([{"kind": "Service"}, pod()]).encode("utf-16"),
+        f"kind: Secret\nkind: Service\n---\n{yaml.safe_dump(pod())}",
+        "\n".join(json.dumps(one, indent="\t") for one in ({"kind": "Service"}, pod({"a": "\U0001f600"}))),
+    ],
+    ids=["UTF-16", "a repeated key", "a sequence of JSON objects"],
+)
+def test_it_reads_what_kubectl_reads(text):
+    done = inject(text)
+    assert done.returncode == 0, done.stderr
+    service, changed = yaml.safe_load_all(done.stdout)
+    assert service == {"kind": "Service"} and has_weft(changed)
+
+
+def test_a_folder_is_read_in_the_order_of_its_names(tmp_path):
+    for name, text in {"a.yml": SERVICE.strip(), "b.yaml": SERVICE, "c.json": json.dumps(pod()), "notes.txt": "["}.items():
+        (tmp_path / name).write_text(text)
+    assert [one["kind"] for one in yaml.safe_load_all(inject("", str(tmp_path)).stdout)] == ["Service", "Service", "Pod"]
+
+
 def test_what_the_pod_sets_stays():
     hook = {"preStop": {"exec": {"command": ["drain"]}}}
     own = {"weft/settings": '{"tenant": "$(a)"}'}
@@ -113,7 +179,7 @@ def test_values_keep_the_meaning_that_they_have_for_kubectl(line_end):
     ("text", "reason"),
     [
         (f"{SERVICE}---\na: [", "line 4"),
-        (SERVICE.encode("utf-16"), "UTF-16"),
+        (f"# \xe9\n{SERVICE}".encode("latin-1"), "save it as UTF-8"),
         (f"{SERVICE}---\na:\u00a0b\nc: d", "Line 5 has a no-break space"),
     ],
 )

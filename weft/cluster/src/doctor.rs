@@ -9,6 +9,7 @@ mod engines;
 mod finding;
 mod host;
 mod identity;
+mod labelled;
 mod pods;
 mod rails;
 mod routers;
@@ -48,6 +49,9 @@ pub(crate) struct DoctorArgs {
     /// In a pod: also check that the pods with these labels in its namespace have started.
     #[arg(long, value_name = "SELECTOR")]
     pods: Option<String>,
+    /// In a pod: also check that the pods with the label `weft/inject` in these namespaces have the cache.
+    #[arg(long, value_name = "NAMESPACE", env = "WEFT_ENGINE_NAMESPACES", value_delimiter = ',')]
+    engine_namespaces: Vec<String>,
     /// Check only this host and the certificate, without the cluster.
     #[arg(long)]
     offline: bool,
@@ -67,7 +71,11 @@ pub(crate) async fn run(args: &DoctorArgs) -> anyhow::Result<()> {
         if let Some(selector) = &args.pods {
             findings.extend(pods::check(selector).await);
         }
-        let scope = cluster::Scope { engines: !args.no_engines, requires_nodes: args.require_nodes };
+        let scope = cluster::Scope {
+            engines: !args.no_engines,
+            requires_nodes: args.require_nodes,
+            namespaces: &args.engine_namespaces,
+        };
         findings.extend(cluster::check(&args.cluster, scope).await);
         let routers = match (args.routers.is_empty(), args.cluster.up_state()) {
             (true, Some(state)) => up::routers(state).unwrap_or_default(),

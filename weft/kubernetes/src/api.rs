@@ -54,7 +54,17 @@ impl ApiServer {
 
     /// What `pick` makes of each pod with these labels, in the namespace of this one.
     pub async fn pods<T>(&self, selector: &str, pick: impl Fn(&Value) -> T) -> anyhow::Result<Vec<T>> {
-        let namespace = self.namespace()?;
+        self.pods_in(&self.namespace()?, selector, pick).await
+    }
+
+    /// The same in any namespace.
+    pub(crate) async fn pods_in<T>(
+        &self,
+        namespace: &str,
+        selector: &str,
+        pick: impl Fn(&Value) -> T,
+    ) -> anyhow::Result<Vec<T>> {
+        let namespace = escaped(namespace);
         let path =
             format!("/api/v1/namespaces/{namespace}/pods?limit={PAGE_ITEMS}&labelSelector={}", escaped(selector));
         let mut picked = Vec::new();

@@ -137,10 +137,19 @@ fn connect(engine: &mut Value, own: &Value, grace_seconds: u64) -> Result<(), Ob
     ] {
         put(variables, json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}));
     }
-    if engine["lifecycle"]["preStop"].is_null() && grace_seconds > NOTICE_SECONDS {
-        *field(engine, "lifecycle.preStop.sleep.seconds")? = NOTICE_SECONDS.into();
+    let wait = json!({"sleep": {"seconds": NOTICE_SECONDS}});
+    let hook = &engine["lifecycle"]["preStop"];
+    if (hook.is_null() || *hook == wait) && grace_seconds > NOTICE_SECONDS {
+        let hook = if engines::is_in_shell(engine) { wait_and_signal(&own["container"]) } else { wait };
+        *field(engine, "lifecycle.preStop")? = hook;
     }
     Ok(())
+}
+
+/// A hook that also sends SIGTERM to the engines that would not get it. The plugin notes them (`weft_kv.injected.shell`).
+fn wait_and_signal(container: &Value) -> Value {
+    let script = format!("sleep {NOTICE_SECONDS}; kill $(cat {FOLDER}/pid-{container}-*) || true");
+    json!({"exec": {"command": ["/bin/sh", "-c", script]}})
 }
 
 /// Puts the package in front of `PYTHONPATH`. Returns false if the pod itself sets none, so that its image's is replaced.

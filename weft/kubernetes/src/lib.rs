@@ -14,7 +14,9 @@ pub mod copy_connector;
 pub mod inject;
 mod injection;
 pub mod injector;
+mod labelled;
 pub mod probe;
 
 pub use api::ApiServer;
 pub use injection::{Injection, Obstacle};
+pub use labelled::LabelledPod;

@@ -42,15 +42,17 @@ pub(super) fn pass_over<T>(of: &str, all: &mut Vec<T>) -> Option<Finding> {
 
 /// What is checked.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Scope {
+pub(super) struct Scope<'a> {
     /// Engines are asked.
     pub(super) engines: bool,
     /// A cluster without nodes is broken.
     pub(super) requires_nodes: bool,
+    /// Where labelled pods have to have the cache.
+    pub(super) namespaces: &'a [String],
 }
 
 /// Checks the cluster. An unreachable cluster is broken only if the arguments name one.
-pub(super) async fn check(args: &ClusterArgs, scope: Scope) -> Vec<Finding> {
+pub(super) async fn check(args: &ClusterArgs, scope: Scope<'_>) -> Vec<Finding> {
     let cluster = match args.open() {
         Ok(cluster) => cluster,
         Err(error) => {
@@ -63,7 +65,7 @@ pub(super) async fn check(args: &ClusterArgs, scope: Scope) -> Vec<Finding> {
     findings
 }
 
-async fn ask_all(cluster: &Cluster, scope: Scope) -> Vec<Finding> {
+async fn ask_all(cluster: &Cluster, scope: Scope<'_>) -> Vec<Finding> {
     let answers = match ask(cluster).await {
         Ok(answers) => answers,
         Err(error) => {
@@ -96,6 +98,9 @@ async fn ask_all(cluster: &Cluster, scope: Scope) -> Vec<Finding> {
     findings.extend(of_missing_nodes(&roster, &serving));
     findings.push(versions::check(&cluster.fabric, &answering(&answers), &roster).await);
     findings.extend(of_engines);
+    if !scope.namespaces.is_empty() {
+        findings.push(super::labelled::check(scope.namespaces, &roster).await);
+    }
     let identities = IdentitySummary::ask(cluster, &roster, nodes.into_iter()).await;
     findings.extend(of_contracts(&roster.endpoints.values().collect::<Vec<_>>(), &identities));
     findings.extend(super::sharing::check(&identities));
@@ -189,7 +194,7 @@ fn add_moved(answers: &StatusResults, addr: SocketAddr) -> Option<String> {
     Some(format!("`weft metadata add {id} {now}`"))
 }
 
-async fn of_nodes(cluster: &Cluster, nodes: &[&NodeSpec], scope: Scope) -> Vec<Finding> {
+async fn of_nodes(cluster: &Cluster, nodes: &[&NodeSpec], scope: Scope<'_>) -> Vec<Finding> {
     if nodes.is_empty() {
         let remedy = "start `weft node` on the engines' hosts: without it, no KV cache is stored. With the chart, \
                       check that `node.nodeSelector` and `node.tolerations` fit these hosts";

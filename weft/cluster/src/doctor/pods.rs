@@ -33,11 +33,16 @@ fn webhook(is_called: bool) -> Finding {
 
 /// `pods`: for each, why it is stuck.
 fn started(pods: &[Option<String>]) -> Finding {
-    let mut stuck: Vec<_> = pods.iter().flatten().cloned().collect();
-    let more = stuck.drain(stuck.len().min(NAMED_MAX)..).count();
-    stuck.extend((more > 0).then(|| format!("and {more} more")));
+    let stuck = abridged(pods.iter().flatten().cloned().collect());
     let remedy = "see `kubectl describe pod`. A node daemon needs `node.hostMemory` and `node.cpu` free on its host";
     Finding::ok(OF, format!("{} have started", pods.len())).unless(State::Broken, &stuck, remedy)
+}
+
+/// The faults of the first pods, and the number of the others.
+pub(super) fn abridged(mut faults: Vec<String>) -> Vec<String> {
+    let more = faults.drain(faults.len().min(NAMED_MAX)..).count();
+    faults.extend((more > 0).then(|| format!("and {more} more")));
+    faults
 }
 
 fn why_stuck(pod: &Value) -> Option<String> {

@@ -11,6 +11,11 @@ use super::{FOLDER, Obstacle, PACKAGE_VOLUME};
 const COMMANDS: [&str; 6] =
     ["vllm serve", "vllm.entrypoints", "dynamo.vllm", "sglang serve", "sglang.launch_server", "dynamo.sglang"];
 
+/// Flags of an engine whose ranks are in several pods.
+const SPANNING_FLAGS: [&str; 4] = ["--nnodes", "--headless", "--node-rank", "--data-parallel-address"];
+
+const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ash", "zsh"];
+
 /// Positions of the engines among the containers, at least one. Unless the pod `is_labelled`, a GPU is no sign of one.
 pub(crate) fn find(pod: &Value, is_labelled: bool) -> Result<Vec<usize>, Obstacle> {
     let containers = items(&pod["spec"]["containers"]);
@@ -46,6 +51,23 @@ pub(super) fn check(engine: &Value) -> Result<(), Obstacle> {
         return Err(Obstacle::ExpandableSegments(name()));
     }
     Ok(())
+}
+
+/// Whether a value is the container of an engine, wherever it stands.
+pub(crate) fn is_engine(value: &Value) -> bool {
+    has_command(value) || has_image(value)
+}
+
+/// Whether the commands of a pod show that its engine has ranks in other pods.
+pub(crate) fn spans_hosts(pod: &Value) -> bool {
+    let mut all = items(&pod["spec"]["containers"]).iter().flat_map(words);
+    all.any(|word| SPANNING_FLAGS.iter().any(|flag| word.replace('_', "-").starts_with(flag)))
+}
+
+/// Whether a container's first process is a shell. That passes no signal on, unless it ends with `exec`.
+pub(super) fn is_in_shell(container: &Value) -> bool {
+    let program = Path::new(text(&container["command"][0]));
+    program.extension().is_some_and(|it| it == "sh") || SHELLS.iter().any(|shell| program.ends_with(shell))
 }
 
 /// The words of its command, also those within a script.

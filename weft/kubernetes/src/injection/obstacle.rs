@@ -8,6 +8,13 @@ pub enum Obstacle {
     Label(String),
     #[error("no container has a GPU, or seems to run vLLM or SGLang: name it in the annotation weft/containers")]
     NoEngine,
+    #[error(
+        "it is a container without a pod template: give its pods the label weft/inject, for the webhook. To leave it out, \
+         label this object weft/inject: \"false\""
+    )]
+    NoTemplate,
+    #[error("its templates are ranks of one engine, and only some ask for weft: give all the same label weft/inject")]
+    RanksDisagree,
     #[error("the annotation weft/containers names '{0}', which is none of its containers")]
     NoSuchContainer(String),
     #[error("the annotation weft/settings is no JSON object, such as {{\"tenant\": \"acme\"}}: {0}")]
