@@ -289,6 +289,11 @@ kubernetes: build chart-tools versions-tools fault-tools $(if $(PROGRAMS),,$(KUB
 	PATH=$(abspath $(or $(PROGRAMS),$(KUBERNETES)/bin)):$$PATH tests/kubernetes/run.py --built $(BUILT)/debug --engines $(ENGINES)/venv \
 		$(if $(filter command,$(origin RELEASED)),--released $(RELEASED)) $(ARGS)
 
+.PHONY: placement
+placement: chart-tools $(KUBERNETES)/bin/kubelet ## install the chart beside engines on hosts of several kinds, with Kubernetes' API server and scheduler
+	@command -v openssl >/dev/null || $(call install,openssl)
+	PATH=$(abspath target/chart):$(abspath $(KUBERNETES)/bin):$$PATH target/chart/venv/bin/pytest -v -p no:cacheprovider tests/placement $(ARGS)
+
 $(KUBERNETES)/bin/kubelet: | linters
 	$(LINTERS)/bin/python tests/chart/from_conda_forge.py $(foreach part,server node client,kubernetes-$(part)==1.34.3) etcd coredns $(KUBERNETES)
 

@@ -98,10 +98,14 @@ externalMetadata: []
 node:
   # Whether to install node daemons.
   enabled: true
-  # Whether an install is refused if node daemons of another release use the same folders of the same hosts. Helm needs permission to list the DaemonSets of all namespaces for this.
+  # Whether an install is refused if node daemons of another release use the same folders of the same hosts; and, with `engines.namespaces`, if a new size does not fit beside the pods that run. Helm needs permission to list the DaemonSets and pods of all namespaces for this.
   checkHosts: true
-  # Shared memory for blocks on each GPU host, such as `1TiB`; or a share of the smallest such host, such as `50%`, for which Helm has to list the nodes. Give it at least as much as the KV cache on the GPUs of a host: the default suits one GPU. It is allocated completely at start.
+  # Shared memory for blocks on each GPU host, such as `1TiB`; or a share of the host, such as `50%`, for which Helm has to list the nodes. A share becomes a size for each kind of host, which stays until you change this value. Give it at least as much as the KV cache on the GPUs of a host: the default suits one GPU. It is allocated completely at start.
   hostMemory: 32GiB
+  # Another `hostMemory` for some kinds of hosts, by their value of `poolLabel`, such as `{g5.xlarge: 8GiB}`.
+  pools: {}
+  # Label that tells the kinds of hosts apart.
+  poolLabel: node.kubernetes.io/instance-type
   # Memory of the daemon in addition to `hostMemory`. Default: what it needs to fill the tiers below with small blocks: about 2GiB, 5GiB for each TiB of `hostMemory`, 320MiB for each TiB of disk, and 256MiB for each of the bucket. With less, its indexes are smaller; a daemon with too little refuses to start, and reports the reason.
   overhead: ""
   # Whether to use reserved huge pages of 2 MiB. Enable this if the hosts have reserved huge pages: the daemon always uses them if there are any, but Kubernetes allows this only for pods that request them.
@@ -169,7 +173,7 @@ node:
     - {key: sku, value: gpu, effect: NoSchedule}
     - {key: kubernetes.azure.com/scalesetpriority, value: spot, effect: NoSchedule}
   affinity: {}
-  # Priority class of the daemons. On a full host, a class above that of your engines evicts engines to free memory for `hostMemory`; with a class below it, engines can evict the daemon. Default: a daemon stays pending until its host has enough memory.
+  # Priority class of the daemons. On a full host, a class above that of your engines evicts engines to free memory for `hostMemory`; with a class below it, engines can evict the daemon. Default: with `engines.namespaces`, a class of the chart below all usual pods; otherwise none.
   priorityClassName: ""
   podAnnotations: {}
   podLabels: {}

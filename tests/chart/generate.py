@@ -21,6 +21,7 @@ CHART = pathlib.Path(__file__).resolve().parents[2] / "charts/weft"
 FIRST_VALUES = yaml.safe_load((CHART.parents[1] / "tests/upgrade/88fda913/values.yaml").read_text())
 
 SIZE = {"type": "string", "pattern": "^[1-9][0-9]*(Mi|Gi|Ti)B?$"}
+SIZE_OR_SHARE = {"type": "string", "pattern": "^([1-9][0-9]*(Mi|Gi|Ti)B?|[1-9][0-9]?%)$"}
 SIZE_OR_NONE = {"type": "string", "pattern": "^([1-9][0-9]*(Mi|Gi|Ti)B?)?$"}
 LEVEL = "([oO][fF][fF]|[eE][rR][rR][oO][rR]|[wW][aA][rR][nN]|[iI][nN][fF][oO]|[dD][eE][bB][uU][gG]|[tT][rR][aA][cC][eE]|[0-5])"
 TEXTS = {"type": "object", "additionalProperties": {"type": "string"}}
@@ -77,7 +78,9 @@ OVERRIDES = {
     "metadata.settings": SETTINGS,
     "metadata.spread": {"enum": ["required", "preferred", "none"]},
     "externalMetadata": {"type": "array", "items": {"type": "string", "pattern": "^.+:[0-9]+$"}},
-    "node.hostMemory": {"type": "string", "pattern": "^([1-9][0-9]*(Mi|Gi|Ti)B?|[1-9][0-9]?%)$"},
+    "node.hostMemory": SIZE_OR_SHARE,
+    "node.pools": {"type": "object", "additionalProperties": SIZE_OR_SHARE, "propertyNames": {"pattern": "^[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$"}},
+    "node.poolLabel": {"type": "string", "minLength": 1},
     "node.overhead": SIZE_OR_NONE,
     "node.disk.path": {"type": ["string", "array"], "pattern": "^(/.+)?$", "items": {"type": "string", "pattern": "^/."}, "uniqueItems": True},
     "node.disk.size": SIZE_OR_NONE,

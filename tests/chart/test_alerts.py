@@ -83,6 +83,7 @@ CASES = {
     "WeftReplicasApart": (*([series("weft_node_engine_cache_id", "7x90", model="m", pod="a"), series("weft_node_engine_cache_id", "8x90", model="other", pod="a"),
                              series("weft_node_engine_cache_id", other, model="m", pod="b")] for other in ("9x90", "9x40 7x50")), "70m", {"model": "m"}),
     "WeftConnectorOff": ([series("weft_node_off_engines", "0x10 1x10", **POD)], [series("weft_node_off_engines", "1x10 0x10", **POD)], "11m", POD),
+    "WeftPodsUnattached": (*([series("weft_router_unattached_pods", pods, **POD)] for pods in ("0x10 2x40", "2x20 0x30")), "45m", {}),
     "WeftStoresRefused": ([series("weft_node_refused_blocks_total", "0+5x100", **POD)], [series("weft_node_refused_blocks_total", "5x100", **POD)], "40m", POD),
     "WeftNotAdmitting": ([series("weft_node_loaded_blocks_total", "0+600x100", source="none", **POD), series("weft_node_stored_blocks_total", "9x100", **POD)],
                       [series("weft_node_loaded_blocks_total", "0+600x100", source="none", **POD), series("weft_node_stored_blocks_total", "0+1x100", **POD)], "60m", {}),

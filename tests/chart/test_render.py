@@ -247,7 +247,7 @@ def test_service_accounts_have_the_annotations_of_the_values(everything):
 
 
 def test_pods_of_system_classes_have_a_quota_that_admits_them(layout):
-    classes = {spec["priorityClassName"] for _, spec in layout.pods() if "priorityClassName" in spec}
+    classes = {spec["priorityClassName"] for _, spec in layout.pods() if spec.get("priorityClassName", "").startswith("system-")}
     quotas = [found["spec"] for found in layout.values() if found["kind"] == "ResourceQuota"]
     scopes = [{**scope, "values": set(scope["values"])} for quota in quotas for scope in quota["scopeSelector"]["matchExpressions"]]
     assert scopes == ([{"scopeName": "PriorityClass", "operator": "In", "values": classes}] if classes else [])

@@ -32,7 +32,7 @@ def on(host: str) -> dict:
 
 def install_without_room() -> None:
     values = f"{stock.SMALL},image.repository={images.REGISTRY}/weft,router.keyless=true,engines.namespaces={{a,b}}"
-    helm("--set", values, "--set=node.hostMemory=1TiB")
+    helm("--set", values, "--set=node.hostMemory=1TiB,node.checkHosts=false")
     for what in ("deployment/weft-injector", "statefulset/weft-metadata"):
         kubectl("rollout", "status", "-n", "weft", what, "--timeout=5m")
     assert "Insufficient memory" in stock.broken()["pods"]
@@ -98,7 +98,7 @@ def sglang_that_fails_with_weft() -> None:
     apply(sglang("plain", SECOND, LABEL, "python3 -m sglang.launch_server"), "b")
     (pod,) = settled("b", "plain")
     stock.ask(pod, 4)
-    assert "the last start with weft has failed" in stock.weft("status")
+    assert "the last starts with weft have failed" in stock.weft("status")
     kubectl("delete", "deployments", "--all", "-n", "b")
 
 

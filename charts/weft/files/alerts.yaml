@@ -165,6 +165,15 @@ groups:
           summary: An engine runs without weft
           description: 'The connectors of {{ $value | printf "%.0f" }} engines at this node have turned themselves off. `weft status` shows why.'
           runbook_url: docs/runbooks/WeftConnectorOff.md
+      - alert: WeftPodsUnattached
+        # A pod without a readiness probe is ready while its engine still loads the model.
+        expr: max by (namespace) (weft_router_unattached_pods) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Labelled pods run without the cache
+          description: 'In {{ $value | printf "%.0f" }} pods with weft, no engine has attached to a node daemon. `helm test` names them.'
+          runbook_url: docs/runbooks/WeftPodsUnattached.md
       - alert: WeftStoresRefused
         expr: rate(weft_node_refused_blocks_total[5m]) > 0
         for: 15m

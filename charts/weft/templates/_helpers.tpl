@@ -55,10 +55,15 @@ app.kubernetes.io/component: {{ .component }}
 
 {{/* A size of Kubernetes, such as 10Gi, in bytes: the API server writes 1024Gi as 1Ti. */}}
 {{- define "weft.bytes" -}}
+{{- divf (include "weft.thousandths" .) 1000 | ceil | int64 -}}
+{{- end -}}
+
+{{/* Any quantity of Kubernetes, such as 500m of a core, in thousandths. */}}
+{{- define "weft.thousandths" -}}
 {{- $unit := regexFind "[a-zA-Z]*$" (toString .) -}}
 {{- $units := dict "" 1 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18
       "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "Pi" 1125899906842624 "Ei" 1152921504606846976 -}}
-{{- mulf (toString . | trimSuffix $unit) (get $units $unit) | ceil | int64 -}}
+{{- mulf (toString . | trimSuffix $unit) (get $units $unit) 1000 | ceil | int64 -}}
 {{- end -}}
 
 {{/* The drives of a node daemon, as JSON: the volume of each, its folder on the host, and where the daemon sees it. */}}
@@ -75,32 +80,11 @@ app.kubernetes.io/component: {{ .component }}
 {{- toJson $drives -}}
 {{- end -}}
 
-{{/* Host memory of a node daemon, as a size. Pods have to request an amount, so a share is that of the smallest host. */}}
-{{- define "weft.hostMemory" -}}
-{{- $value := .Values.node.hostMemory -}}
-{{- if hasSuffix "%" $value -}}
-{{- $hosts := include "weft.hosts" . | fromJson -}}
-{{- $least := 0 -}}
-{{- range $host := (lookup "v1" "Node" "" "").items -}}
-{{- $matches := include "weft.isHost" (dict "hosts" $hosts "labels" (dig "metadata" "labels" dict $host)) -}}
-{{- $bytes := include "weft.bytes" (dig "status" "capacity" "memory" 0 $host) | int64 -}}
-{{- if and $matches $bytes }}{{ $least = min $bytes ($least | default $bytes) }}{{ end -}}
-{{- end -}}
-{{- if not $least -}}
-{{- fail (printf "node.hostMemory is %s, but Helm sees no host with the labels %s. `helm template` and Argo CD never do. Give a size, such as node.hostMemory=1TiB." $value (toJson ($hosts.any | default $hosts.all))) -}}
-{{- end -}}
-{{- /* Hosts of one kind differ by some MiB, which should not restart the daemons. */ -}}
-{{- div (mul $least (trimSuffix "%" $value | int64)) 107374182400 | max 1 }}GiB
-{{- else -}}
-{{- include "weft.size" $value -}}
-{{- end -}}
-{{- end -}}
-
-{{/* Memory of a node daemon besides its host memory, in MiB. A test in node/src/node/memory.rs compares it with its needs. */}}
+{{/* Memory of a node daemon besides its host memory, in MiB. Takes the root, and that `memory`. A test in node/src/node/memory.rs compares it with its needs. */}}
 {{- define "weft.overhead" -}}
-{{- $drives := include "weft.drives" . | fromJsonArray -}}
-{{- with .Values.node -}}
-{{- $mib := add 1888 (div (include "weft.hostMemory" $ | include "weft.mib") 208) (mul 64 (len $drives)) -}}
+{{- $drives := include "weft.drives" .root | fromJsonArray -}}
+{{- with .root.Values.node -}}
+{{- $mib := add 1888 (div (include "weft.mib" $.memory) 208) (mul 64 (len $drives)) -}}
 {{- if $drives }}{{ $mib = add $mib (div (mul 5 (include "weft.mib" .disk.size)) 16384) }}{{ end -}}
 {{- if .object.url }}{{ $mib = add $mib (min 8192 (div (include "weft.mib" .object.size) 4096)) }}{{ end -}}
 {{- if .overhead }}{{ include "weft.mib" .overhead }}{{ else }}{{ max 2048 $mib }}{{ end -}}
@@ -139,7 +123,8 @@ metadata = [{{ include "weft.metadataAddresses" . }}{{ if .Values.metadata.enabl
 {{- if .root.Values.metadata.enabled -}}
 {{- $config = replace (include "weft.metadataSetting" .root) "" $config -}}
 {{- end -}}
-{{- sha256sum $config -}}
+{{- /* Each pool of daemons has its size in its arguments. */ -}}
+{{- regexReplaceAll "host_memory = .*" $config "" | sha256sum -}}
 {{- end -}}
 
 {{/* Begins the names of objects outside of namespaces. */}}
@@ -157,6 +142,28 @@ metadata = [{{ include "weft.metadataAddresses" . }}{{ if .Values.metadata.enabl
 {{- $services = append $services (dict "namespace" . "selector" (printf "kubernetes.io/service-name=%s-injected" (include "weft.fullname" $))) -}}
 {{- end -}}
 {{- toJson $services -}}
+{{- end -}}
+
+{{/*
+Namespaces that were taken off `engines.namespaces` and still have their claim, as JSON. Volumes are looked up only by a release
+that has made some, and so has the permission. Its DaemonSet shows that.
+*/}}
+{{- define "weft.closedNamespaces" -}}
+{{- $name := include "weft.fullname" . -}}
+{{- $closed := list -}}
+{{- if .Values.node.enabled -}}
+{{- $daemons := lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-node" $name) -}}
+{{- if or .Values.engines.namespaces (regexMatch "\"--set=allow_gids=.65532|weft/closed-namespaces" (toJson $daemons)) -}}
+{{- range (lookup "v1" "PersistentVolume" "" "").items -}}
+{{- $namespace := dig "spec" "claimRef" "namespace" "" . -}}
+{{- $isOurs := eq .metadata.name (printf "%s.%s" (include "weft.globalName" $) $namespace) -}}
+{{- if and $isOurs (ne (dig "status" "phase" "" .) "Released") (not (has $namespace $.Values.engines.namespaces)) -}}
+{{- $closed = append $closed $namespace -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $closed -}}
 {{- end -}}
 
 {{- define "weft.caSecret" -}}

@@ -35,17 +35,29 @@ The default is not in values.yaml, where other labels would be added to it. `nul
 {{- if $is }}true{{ end -}}
 {{- end -}}
 
+{{/* Takes the root, and the `kind` of a pool. */}}
 {{- define "weft.nodePlacement" -}}
-{{- $hosts := include "weft.hosts" . | fromJson -}}
-{{- $terms := list -}}
+{{- $hosts := include "weft.hosts" .root | fromJson -}}
+{{- $placement := set (deepCopy .root.Values.node) "nodeSelector" $hosts.all -}}
+{{- $terms := dig "nodeAffinity" "requiredDuringSchedulingIgnoredDuringExecution" "nodeSelectorTerms" list ($placement.affinity | default dict) -}}
 {{- range $label, $value := $hosts.any -}}
 {{- $with := eq $value "*" | ternary (dict "operator" "Exists") (dict "operator" "In" "values" (list $value)) -}}
 {{- $terms = append $terms (dict "matchExpressions" (list (set $with "key" $label))) -}}
 {{- end -}}
-{{- $placement := set (deepCopy .Values.node) "nodeSelector" $hosts.all -}}
+{{- $others := list -}}
+{{- range include "weft.pools" .root | fromJsonArray | rest }}{{ $others = append $others .kind }}{{ end -}}
+{{- if $others -}}
+{{- $inPool := .kind | empty | ternary (dict "operator" "NotIn" "values" $others) (dict "operator" "In" "values" (list .kind)) -}}
+{{- $_ := set $inPool "key" $placement.poolLabel -}}
+{{- $terms = $terms | default (list dict) -}}
+{{- range $terms }}{{ $_ := set . "matchExpressions" (append (.matchExpressions | default list) $inPool) }}{{ end -}}
+{{- end -}}
 {{- with $terms -}}
 {{- $required := dict "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" .) -}}
 {{- $placement = merge $placement (dict "affinity" (dict "nodeAffinity" $required)) -}}
+{{- end -}}
+{{- if include "weft.yieldsToEngines" .root -}}
+{{- $_ := set $placement "priorityClassName" (printf "%s.node" (include "weft.globalName" .root)) -}}
 {{- end -}}
 {{- include "weft.placement" $placement -}}
 {{- end -}}

@@ -133,6 +133,14 @@
 {{- fail (printf "tls.secretName is %s, and namespace %s has no such Secret: create it first, with `weft certs init --dir ca --cluster %s` and `kubectl create secret generic %s --namespace %s --from-file=ca/ca.pem --from-file=ca/ca.key`." .Values.tls.secretName .Release.Namespace .Values.cluster .Values.tls.secretName .Release.Namespace) }}
 {{- end }}
 {{- end }}
+{{- /* Which hosts an affinity of the user's leaves out is not known here. */ -}}
+{{- if and (include "weft.yieldsToEngines" .) .Values.node.checkHosts (not (dig "nodeAffinity" "requiredDuringSchedulingIgnoredDuringExecution" "" (.Values.node.affinity | default dict))) }}
+{{- $new := list }}
+{{- range include "weft.pools" . | fromJsonArray }}{{ if .isNew }}{{ $new = append $new .name }}{{ end }}{{ end }}
+{{- with and $new (include "weft.shortages" (dict "root" . "pools" $new "pods" (lookup "v1" "Pod" "" "").items) | fromJsonArray) }}
+{{- fail (printf "Node daemons have no room beside the pods that run:%s\nOr set node.checkHosts=false: engines on these hosts then run without the cache." (include "weft.someLines" .)) }}
+{{- end }}
+{{- end }}
 {{- if and .Release.IsInstall .Values.node.enabled .Values.node.checkHosts }}
 {{- $selectors := list (include "weft.hosts" . | fromJson).all }}
 {{- $usual := list dict (dict "nvidia.com/gpu.present" "true") }}

@@ -21,7 +21,7 @@ data:
     {{- end }}
     socket = "/run/weft/node.sock"
     state_dir = "/var/lib/weft/node"
-    host_memory = {{ include "weft.hostMemory" . | quote }}
+    host_memory = {{ (include "weft.pools" . | fromJsonArray | first).memory | quote }}
     allow_uids = [{{ range $index, $uid := .Values.node.allowUids }}{{ if $index }}, {{ end }}{{ $uid | int64 }}{{ end }}]
     {{ include "weft.metadataSetting" . }}
 

@@ -1,16 +1,23 @@
 {{- include "weft.defaults" . -}}
 {{- if .Values.node.enabled }}
 {{- $component := dict "root" . "component" "node" }}
-{{- with .Values.node }}
-{{- $overhead := include "weft.overhead" $ | int64 }}
 {{- $drives := include "weft.drives" $ | fromJsonArray }}
-{{- $memory := include "weft.hostMemory" $ | include "weft.mib" | int64 }}
+{{- range $pool := include "weft.pools" . | fromJsonArray }}
+{{- $requests := include "weft.nodeRequests" (dict "root" $ "memory" $pool.memory) | fromJson }}
+{{- with $.Values.node }}
+---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: {{ include "weft.fullname" $ }}-node
+  name: {{ $pool.name }}
   labels:
     {{- include "weft.labels" $component | nindent 4 }}
+  annotations:
+    # For the next upgrade.
+    weft/pool: {{ set (pick $pool "kind" "kinds" "asked" "memory") "label" .poolLabel | toJson | quote }}
+    {{- with and (not $pool.kind) (include "weft.closedNamespaces" $ | fromJsonArray) }}
+    weft/closed-namespaces: {{ join "," . | quote }}
+    {{- end }}
 spec:
   # Engines attach again within two seconds. From then on, the daemon takes the blocks of the next one that stops.
   minReadySeconds: 5
@@ -21,10 +28,16 @@ spec:
   selector:
     matchLabels:
       {{- include "weft.selector" $component | nindent 6 }}
+      {{- with $pool.kind }}
+      weft/pool: {{ . | quote }}
+      {{- end }}
   template:
     metadata:
       labels:
         {{- include "weft.labels" $component | nindent 8 }}
+        {{- with $pool.kind }}
+        weft/pool: {{ . | quote }}
+        {{- end }}
         {{- with .podLabels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -59,7 +72,7 @@ spec:
       imagePullSecrets:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- include "weft.nodePlacement" $ | nindent 6 }}
+      {{- include "weft.nodePlacement" (dict "root" $ "kind" $pool.kind) | nindent 6 }}
       {{- $name := list (dict "name" "NODE_NAME" "valueFrom" (dict "fieldRef" (dict "fieldPath" "spec.nodeName"))) }}
       {{- $ip := list (dict "name" "POD_IP" "valueFrom" (dict "fieldRef" (dict "fieldPath" "status.podIP"))) }}
       initContainers:
@@ -91,6 +104,7 @@ spec:
             - node
             - --config=/etc/weft/weft.toml
             - --drain=30s
+            - --set=host_memory={{ $pool.memory }}
             # In quotes: a name of digits would be a number.
             - --set=name="$(NODE_NAME)"
             # Peers are told the address that is bound, so it has to be the pod's own.
@@ -121,16 +135,9 @@ spec:
           # Pages of shared memory are charged to who touches them first, which is the daemon: it faults all of them in.
           resources:
             requests:
-              cpu: {{ .cpu | quote }}
-              memory: {{ .hugePages | ternary $overhead (add $memory $overhead) }}Mi
-              {{- if .hugePages }}
-              hugepages-2Mi: {{ $memory }}Mi
-              {{- end }}
+              {{- toYaml $requests | nindent 14 }}
             limits:
-              memory: {{ .hugePages | ternary $overhead (add $memory $overhead) }}Mi
-              {{- if .hugePages }}
-              hugepages-2Mi: {{ $memory }}Mi
-              {{- end }}
+              {{- omit $requests "cpu" | toYaml | nindent 14 }}
               {{- if and .rdma.enabled .rdma.resources }}
               {{- toYaml .rdma.resources | nindent 14 }}
               {{- end }}
@@ -162,5 +169,6 @@ spec:
         - name: at-rest
           secret: {secretName: {{ . }}, defaultMode: 0440}
         {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -33,6 +33,31 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+{{- $global := printf "%s.test" (include "weft.globalName" .) }}
+{{- range without .Values.engines.namespaces .Release.Namespace }}
+---
+# To find the labelled pods that lack the cache.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $global }}
+  namespace: {{ . | quote }}
+  labels:
+    {{- include "weft.labels" $component | nindent 4 }}
+rules:
+  - {apiGroups: [""], resources: [pods], verbs: [list]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $global }}
+  namespace: {{ . | quote }}
+  labels:
+    {{- include "weft.labels" $component | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $global }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }}}
+{{- end }}
 ---
 {{- end }}
 # `helm test`: with an operator's certificate, members and nodes are asked how they are, and a block is moved. It fails where something is broken, and says what to do.
@@ -83,6 +108,11 @@ spec:
         - --cert=/identity/admin-helm-test.pem
         - --key=/identity/admin-helm-test.key
         - --ca=/identity/ca.pem
+      {{- with .Values.engines.namespaces }}
+      env:
+        # No flag, which the image of an earlier release would refuse.
+        - {name: WEFT_ENGINE_NAMESPACES, value: {{ join "," . | quote }}}
+      {{- end }}
       securityContext:
         {{- include "weft.containerSecurity" . | nindent 8 }}
       resources:
