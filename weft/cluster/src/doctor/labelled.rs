@@ -24,8 +24,8 @@ pub(super) async fn check(namespaces: &[String], roster: &Roster) -> Finding {
             }
         }
     }
-    let orphans = roster.orphans();
-    let engines: Vec<_> = roster.endpoints.values().filter(|engine| !orphans.contains(&engine.id)).collect();
+    // Engines whose node is gone count as attached: other checks tell a lost host from a daemon that does not start.
+    let engines: Vec<_> = roster.endpoints.values().collect();
     compare(&pods, &engines)
 }
 
