@@ -377,6 +377,16 @@ def test_labels_of_hosts_replace_the_default(default):
     assert selector(Objects(template("--set", "node.nodeSelector=null"))) is None
 
 
+def test_karpenter_keeps_room_for_a_daemon_only_in_pools_with_a_label_of_gpus(default):
+    """By `isDaemonPodCompatible` of Karpenter 1.13, a term holds if each of its labels is the NodePool's, or one that the provider knows."""
+    known = {"karpenter.k8s.aws/instance-gpu-manufacturer", "eks.amazonaws.com/instance-gpu-manufacturer"}
+    affinity = default["DaemonSet/weft-node"]["spec"]["template"]["spec"]["affinity"]["nodeAffinity"]
+    terms = [{one["key"] for one in term["matchExpressions"]} for term in affinity["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"]]
+    assert not any(term <= known for term in terms)
+    assert any(term <= known | {"nvidia.com/gpu.present"} for term in terms)
+    assert all(any(term <= {label, "kubernetes.io/hostname"} for term in terms) for label in known), "real hosts get a daemon"
+
+
 def test_pods_with_the_clusters_ca_avoid_the_hosts_of_node_daemons():
     def avoided(*args):
         pods = dict(Objects(template(*args)).pods())

@@ -42,7 +42,10 @@ The default is not in values.yaml, where other labels would be added to it. `nul
 {{- $terms := dig "nodeAffinity" "requiredDuringSchedulingIgnoredDuringExecution" "nodeSelectorTerms" list ($placement.affinity | default dict) -}}
 {{- range $label, $value := $hosts.any -}}
 {{- $with := eq $value "*" | ternary (dict "operator" "Exists") (dict "operator" "In" "values" (list $value)) -}}
-{{- $terms = append $terms (dict "matchExpressions" (list (set $with "key" $label))) -}}
+{{- $all := list (set $with "key" $label) -}}
+{{- /* Karpenter up to 1.13 takes any new host to have a label that it knows, and would keep room for a daemon in pools of CPUs. It plans without hostnames. */ -}}
+{{- if hasSuffix "/instance-gpu-manufacturer" $label }}{{ $all = append $all (dict "key" "kubernetes.io/hostname" "operator" "Exists") }}{{ end -}}
+{{- $terms = append $terms (dict "matchExpressions" $all) -}}
 {{- end -}}
 {{- $others := list -}}
 {{- range include "weft.pools" .root | fromJsonArray | rest }}{{ $others = append $others .kind }}{{ end -}}
