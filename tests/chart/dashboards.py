@@ -84,20 +84,29 @@ def in_span(metric: str, by: str = "", **labels: str) -> str:
     return rate(metric, by, **labels).replace("rate(", "increase(").replace("$__rate_interval", "$__range")
 
 
-def by_routers_or_nodes(query: Callable[[str], str]) -> str:
-    """Nodes count the same as routers, but for the application. Their counts are used below another router."""
-    return f'({query("router")}) or ({query("node")} unless on () {gauge(PREFILL)})'
+def by_nodes_or_routers(query: Callable[[str], str], **labels: str) -> str:
+    """Nodes count all prompts of their engines. Routers count more if there are engines without nodes, or for one application."""
+    nodes, routers = (rate(metric, **labels) for metric in (NODES_PREFILL, PREFILL))
+    return f"(({query(NODES_PREFILL)}) unless on () {routers} > {nodes}) or (({query(PREFILL)}) unless on () {nodes} >= {routers})"
 
 
-def sources(labels: dict[str, dict[str, str]]) -> str:
-    return by_routers_or_nodes(lambda role: shares(f"weft_{role}_prefill_tokens_total", "source", **labels.get(role, {})))
+def sources(**labels: str) -> str:
+    return by_nodes_or_routers(lambda metric: shares(metric, "source", **labels), **labels)
 
 
-def saved(query: Callable[..., str], labels: dict[str, dict[str, str]]) -> str:
-    """GPU time that loads have saved, less their own."""
-    return by_routers_or_nodes(lambda role: " - ".join(
-        query(f"weft_{role}_prefill_gpu_seconds_total", kind=kind, **labels.get(role, {})) for kind in ("saved", "load")
-    ))
+def hits(by: str) -> str:
+    return by_nodes_or_routers(lambda metric: f"{rate(metric, by, source=HITS, **CHOSEN)} / {rate(metric, by, **CHOSEN)}", **CHOSEN)
+
+
+def saved(query: Callable[..., str], **labels: str) -> str:
+    """GPU time that loads have saved, less their own. Routers know that better, so nodes only add the loads that routers lack."""
+    nodes, routers = (
+        " - ".join(query(f"weft_{role}_prefill_gpu_seconds_total", kind=kind, **labels) for kind in ("saved", "load"))
+        for role in ("node", "router")
+    )
+    loaded, routed = (query(metric, source=LOADS, **labels) for metric in (NODES_PREFILL, PREFILL))
+    unrouted = f"({nodes}) * clamp_min(1 - ({routed} or vector(0)) / ({loaded} > 0), 0)"
+    return f"({routers} or vector(0)) + ({unrouted} or vector(0))"
 
 
 def curve(tier: str) -> dict[str, str]:
@@ -105,11 +114,12 @@ def curve(tier: str) -> dict[str, str]:
 
 
 PREFILL = "weft_router_prefill_tokens_total"
+NODES_PREFILL = "weft_node_prefill_tokens_total"
 COMPUTED = "weft_router_computed_tokens_total"
-HITS = "device|memory|drive|peer|bucket|cache"
-# The labels that a reader of the report chooses, and those of them that each role has.
+LOADS = "memory|drive|peer|bucket"
+HITS = f"device|{LOADS}|cache"
+# The labels that a reader of the report chooses. Series of nodes have no application, so they only match if all are chosen.
 CHOSEN = {name: f"${name}" for name in ("model", "tenant", "application")}
-CHOSEN_OF = {"router": CHOSEN, "node": {"model": "$model", "tenant": "$tenant"}}
 NO_CURVE = "a router makes it each 5 minutes, from the samples of nodes"
 NO_DISK = "no node has a disk tier"
 NO_BUCKET = "no node has an object tier"
@@ -118,11 +128,11 @@ NO_EVENTS = "no engine's KV events are followed"
 NO_REDIS = "no node has a Redis port"
 BOARDS = {
     "overview": ("weft / Overview", [
-        Panel("Where prompt tokens came from", "percentunit", {"{{source}}": sources({})}, "As engines have counted them. Only memory, drive, peer and bucket are weft's.", stacked=True, width=12),
+        Panel("Where prompt tokens came from", "percentunit", {"{{source}}": sources()}, "As engines have counted them. Only memory, drive, peer and bucket are weft's.", stacked=True, width=12),
         Panel("Time to first token", "s", {
             f"p{round(share * 100)} {{{{hit}}}}": quantile(share, "weft_router_ttft_seconds", "hit") for share in (0.5, 0.99)
         }, "Of streamed answers, by how much of the prompt was expected to be cached. Counted from the end of the request.", width=12),
-        Panel("Prompt tokens served from caches", "count:tokens/s", {"hits": by_routers_or_nodes(lambda role: rate(f"weft_{role}_prefill_tokens_total", source=HITS))}, kind="stat", width=6),
+        Panel("Prompt tokens served from caches", "count:tokens/s", {"hits": by_nodes_or_routers(lambda metric: rate(metric, source=HITS))}, kind="stat", width=6),
         Panel("Requests", "reqps", {"{{outcome}}": rate("weft_router_requests_total", "outcome")}, width=6),
         Panel("Engines", "short", {"{{state}}": gauge("weft_router_endpoints", "max", "state")}, "Full, late: others are preferred. Failing: it fails, and no other serves its model. Unheard: it has not listed its models yet. Out: it fails, and gets no requests. Paused: by an operator.", kind="stat", width=6,
               colours={"healthy": ("red", "green"), "failing": ("text", "red"), "out": ("text", "red"), "paused": ("text", "yellow")}),
@@ -130,18 +140,18 @@ BOARDS = {
               words={0: ("none", "red"), 1: ("one", "green")}),
         Panel("Blocks held", "bytes", {"{{tier}}": gauge("weft_node_bytes", "sum", "tier")}, stacked=True, width=12),
         Panel("Distinct blocks in the directory", "short", {"distinct": gauge("weft_metadata_index_blocks", "max")}, width=12),
-        Panel("GPU time saved", "count:GPUs", {"GPUs": saved(rate, {})}, "Seconds of prefill saved per second, beyond the engines' own hits and less the time of loads.", width=12),
+        Panel("GPU time saved", "count:GPUs", {"GPUs": saved(rate)}, "Seconds of prefill saved per second, beyond the engines' own hits and less the time of loads.", width=12),
         Panel("Versions", "short", {"{{version}}": gauge("weft_build_info", "count", "version")}, "Processes by version. More than one version: an upgrade is in progress.", width=12),
     ]),
     "report": ("weft / Report", [
         Panel("What weft saved", "short", {
-            "GPU-hours": f"({saved(in_span, CHOSEN_OF)}) / 3600", "money": f"({saved(in_span, CHOSEN_OF)}) / 3600 * $price",
+            "GPU-hours": f"({saved(in_span, **CHOSEN)}) / 3600", "money": f"({saved(in_span, **CHOSEN)}) / 3600 * $price",
         }, "Beyond the engines' own hits, and less the time of loads. 0 or less: nothing.", kind="stat", width=6),
-        Panel("Where prompt tokens came from", "percentunit", {"{{source}}": sources(CHOSEN_OF)}, "As engines have counted them.", stacked=True, width=9),
-        Panel("Why the rest was computed", "percentunit", {"{{reason}}": shares(COMPUTED, "reason", **CHOSEN)}, "client: it has changed its own prefix.", stacked=True, width=9),
+        Panel("Where prompt tokens came from", "percentunit", {"{{source}}": sources(**CHOSEN)}, "As engines have counted them.", stacked=True, width=9),
+        Panel("Why the rest was computed", "percentunit", {"{{reason}}": shares(COMPUTED, "reason", **CHOSEN)}, "Of the requests that have passed a router. client: it has changed its own prefix.", stacked=True, width=9),
         Panel("What would have saved most in the last hour", "count:tokens", {
-            "{{action}}: {{fix}}": f'sort_desc(topk(3, {gauge("weft_router_action_gain_tokens", "max", "action, fix")}))',
-        }, "For all requests.", kind="bargauge", width=12, may_be_empty="nothing would help"),
+            "{{action}}: {{fix}}": f'sort_desc({gauge("weft_router_action_gain_tokens", "max", "action, fix")})',
+        }, "For all requests. 0: the gain cannot be predicted.", kind="bargauge", width=12, may_be_empty="nothing would help"),
         Panel("Clients that change their own prefix", "count:tokens", {
             "{{application}}: {{change}}": f'sort_desc(topk(10, {in_span(COMPUTED, "application, change", reason="client", **CHOSEN)}))',
         }, "`weft report` says at which message.", kind="bargauge", width=12, may_be_empty="none does"),
@@ -149,10 +159,10 @@ BOARDS = {
             Panel(f"Hits of the last hour, by {tier} a host", "percentunit", curve(tier), kind="bargauge", width=12, may_be_empty=NO_CURVE)
             for tier in ("memory", "drives")
         ),
-        *(
-            Panel(f"Hits, by {by}", "percentunit", {"{{" + by + "}}": f"{rate(PREFILL, by, source=HITS, **CHOSEN)} / {rate(PREFILL, by, **CHOSEN)}"})
-            for by in CHOSEN
-        ),
+        *(Panel(f"Hits, by {by}", "percentunit", {"{{" + by + "}}": hits(by)}) for by in ("model", "tenant")),
+        Panel("Hits, by application", "percentunit", {
+            "{{application}}": f'{rate(PREFILL, "application", source=HITS, **CHOSEN)} / {rate(PREFILL, "application", **CHOSEN)}',
+        }, "Of the requests that have passed a router."),
     ]),
     "router": ("weft / Router", [
         Panel("Requests", "reqps", {"{{outcome}}": rate("weft_router_requests_total", "outcome")}, stacked=True),

@@ -36,8 +36,8 @@ def voters(total, up, idle=0):
     ]
 
 
-def prefills(hits, computed):
-    return [series("weft_router_prefill_tokens_total", values, source=source) for source, values in (("device", hits), ("computed", computed))]
+def prefills(hits, computed, role="router"):
+    return [series(f"weft_{role}_prefill_tokens_total", values, source=source) for source, values in (("device", hits), ("computed", computed))]
 
 
 POD = {"pod": "p"}
@@ -147,6 +147,11 @@ CASES = {
     "WeftHitRatioLow, whatever was predicted": (
         [*prefills("0+6000x200", "0+594000x200"), series("weft_router_matched_tokens_total", "0+500000x200")],
         prefills("0+300000x200", "0+300000x200"), "90m", {}),
+    "WeftHitRatioLow, by nodes": (
+        [*prefills("0+6000x200", "0+594000x200", "node"), *prefills("0+60000x200", "0+6000x200")],
+        [*prefills("0+300000x200", "0+300000x200", "node"), *prefills("0+0x200", "0+66000x200")], "90m", {}),
+    "WeftHitRatioDrop, by nodes": (
+        prefills("0+300000x1440 432000000+60000x240", "0+300000x1700", "node"), prefills("0+300000x1700", "0+300000x1700", "node"), "1640m", {}),
     "WeftHitRatioDrop": (prefills("0+300000x1440 432000000+60000x240", "0+300000x1700"), prefills("0+300000x1700", "0+300000x1700"), "1640m", {}),
     "WeftPeersRefused": ([series("weft_transport_refused_peers_total", "0+1x60", reason="untrusted", **POD)], [series("weft_transport_refused_peers_total", "4x60", reason="untrusted", **POD)], "30m", {"reason": "untrusted", **POD}),
     "WeftRenewalFails": ([series("weft_transport_certificate_renewals_total", "0+60x60", outcome="failed", **POD)],

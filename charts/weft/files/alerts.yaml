@@ -379,8 +379,12 @@ groups:
           runbook_url: docs/runbooks/WeftDecisionSlow.md
       - alert: WeftHitRatioLow
         expr: |-
-          sum by (namespace) (rate(weft_router_prefill_tokens_total{source!="computed"}[30m]))
-            / (sum by (namespace) (rate(weft_router_prefill_tokens_total[30m])) > 1000) < 0.1
+          (
+            sum by (namespace) (rate(weft_node_prefill_tokens_total{source!="computed"}[30m]))
+              / (sum by (namespace) (rate(weft_node_prefill_tokens_total[30m])) > 1000)
+            or sum by (namespace) (rate(weft_router_prefill_tokens_total{source!="computed"}[30m]))
+              / (sum by (namespace) (rate(weft_router_prefill_tokens_total[30m])) > 1000)
+          ) < 0.1
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -389,10 +393,17 @@ groups:
           runbook_url: docs/runbooks/WeftHitRatioLow.md
       - alert: WeftHitRatioDrop
         expr: |-
-          sum by (namespace) (rate(weft_router_prefill_tokens_total{source!="computed"}[1h]))
-            / (sum by (namespace) (rate(weft_router_prefill_tokens_total[1h])) > 1000)
-            < 0.5 * sum by (namespace) (rate(weft_router_prefill_tokens_total{source!="computed"}[1h] offset 1d))
-            / (sum by (namespace) (rate(weft_router_prefill_tokens_total[1h] offset 1d)) > 1000)
+          (
+            sum by (namespace) (rate(weft_node_prefill_tokens_total{source!="computed"}[1h]))
+              / (sum by (namespace) (rate(weft_node_prefill_tokens_total[1h])) > 1000)
+            or sum by (namespace) (rate(weft_router_prefill_tokens_total{source!="computed"}[1h]))
+              / (sum by (namespace) (rate(weft_router_prefill_tokens_total[1h])) > 1000)
+          ) < 0.5 * (
+            sum by (namespace) (rate(weft_node_prefill_tokens_total{source!="computed"}[1h] offset 1d))
+              / (sum by (namespace) (rate(weft_node_prefill_tokens_total[1h] offset 1d)) > 1000)
+            or sum by (namespace) (rate(weft_router_prefill_tokens_total{source!="computed"}[1h] offset 1d))
+              / (sum by (namespace) (rate(weft_router_prefill_tokens_total[1h] offset 1d)) > 1000)
+          )
         for: 30m
         labels: {severity: warning}
         annotations:
