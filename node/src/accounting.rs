@@ -1,6 +1,7 @@
 //! What this node's engines do with their prompts, for the report (docs/adr/0065).
 
 mod collector;
+mod conditions;
 mod samples;
 
 use std::future::ready;
@@ -15,16 +16,17 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use weft_attach::AnnouncePrefill;
 use weft_report::{
-    AskExcerpt, AskPrefills, Excerpt, ExcerptRequest, ExcerptResponse, Findings, Foreknowledge, Labels, Ledger,
-    Observation, Prefill, Prefills, Source, Span, Tags, Tally, Use,
+    AskConditions, AskExcerpt, AskPrefills, Conditions, Excerpt, ExcerptRequest, ExcerptResponse, Findings,
+    Foreknowledge, Labels, Ledger, NodeResponse, Observation, Prefill, Prefills, Source, Span, Tags, Tally, Use,
 };
 use weft_service::admin::Page;
 use weft_store::Arena;
 use weft_transport::Routes;
-use weft_types::{BlockHash, ByteSize, RequestTag, Role};
+use weft_types::{BlockHash, ByteSize, NodeId, RequestTag, Role};
 
 use self::collector::PrefillMetrics;
 use self::samples::{Samples, model_name};
+use crate::attached_engines::AttachedEngines;
 use crate::other_nodes::OtherNodes;
 use crate::tiers::Tiers;
 
@@ -37,6 +39,9 @@ const WITHIN: Duration = Duration::from_secs(2);
 /// The counts of a node.
 #[derive(Debug)]
 pub(crate) struct Accounting {
+    node: NodeId,
+    tiers: Tiers,
+    engines: Arc<AttachedEngines>,
     process: u64,
     started: Instant,
     ledger: Arc<Mutex<Ledger>>,
@@ -45,11 +50,20 @@ pub(crate) struct Accounting {
 }
 
 impl Accounting {
-    pub(crate) fn new(tiers: Tiers, host_memory: ByteSize, registry: &Registry) -> Arc<Self> {
+    pub(crate) fn new(
+        node: NodeId,
+        tiers: Tiers,
+        engines: Arc<AttachedEngines>,
+        host_memory: ByteSize,
+        registry: &Registry,
+    ) -> Arc<Self> {
         let ledger = Arc::default();
         PrefillMetrics::register(Arc::clone(&ledger), registry);
         let tagged = Mutex::new(LruCache::unbounded());
         Arc::new(Self {
+            node,
+            tiers: tiers.clone(),
+            engines,
             process: rand::random(),
             started: Instant::now(),
             ledger,
@@ -91,13 +105,14 @@ impl Accounting {
 
     /// Adds the procedures for routers and other nodes.
     pub(crate) fn routes(self: &Arc<Self>, routes: Routes) -> Routes {
-        let [asked, reporting] = [(); _].map(|()| Arc::clone(self));
+        let [asked, reporting, describing] = [(); _].map(|()| Arc::clone(self));
         let prefills = move |_, Tags(tags)| {
             let mut tagged = asked.tagged.lock();
             ready(Ok(Prefills(tags.iter().map(|tag| tagged.pop(tag)).collect())))
         };
         routes
             .rpc::<AskPrefills, _, _>(&[Role::Router], prefills)
+            .rpc::<AskConditions, _, _>(&[Role::Router, Role::Node], move |_, ()| ready(Ok(describing.conditions())))
             .rpc::<AskExcerpt, _, _>(&[Role::Router, Role::Node], move |_, request| {
                 ready(Ok(reporting.excerpt(request)))
             })
@@ -114,16 +129,22 @@ impl Accounting {
         if let Some(others) = others {
             let nodes = others.list(Duration::ZERO).await;
             request.nodes += nodes.len() as u32;
-            let asked = join_all(nodes.iter().map(|node| others.call::<AskExcerpt>(node, &request, WITHIN))).await;
-            answers.extend(
-                nodes
-                    .iter()
-                    .zip(asked)
-                    .map(|(node, answer)| answer.map_err(|error| format!("node {}: {error}", node.id))),
-            );
+            let asked = nodes.iter().map(async |node| {
+                let (counts, conditions) = tokio::join!(
+                    others.call::<AskExcerpt>(node, &request, WITHIN),
+                    others.call::<AskConditions>(node, &(), WITHIN)
+                );
+                let counts = counts.map_err(|error| format!("node {}: {error}", node.id))?;
+                Ok(NodeResponse { counts, conditions: conditions.unwrap_or_default() })
+            });
+            answers = join_all(asked.collect::<Vec<_>>()).await;
         }
-        answers.push(Ok(self.excerpt(request)));
+        answers.push(Ok(NodeResponse { counts: self.excerpt(request), conditions: self.conditions() }));
         spawn_blocking(|| Findings::of(Vec::new(), answers)).await.unwrap_or_default()
+    }
+
+    fn conditions(&self) -> Conditions {
+        conditions::of(&self.node, &self.tiers, &self.engines)
     }
 
     fn excerpt(&self, request: ExcerptRequest) -> ExcerptResponse {

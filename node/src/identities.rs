@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use weft_attach::{Identity, one_line};
-use weft_types::{Contract, EndpointId, control_message, methods};
+use weft_types::{Checksum, Contract, EndpointId, codec, control_message, methods};
 
 /// The name of the checksum of the weights, and its value if they cannot be read (`connectors/weft_kv/revision.py`).
 const WEIGHTS: &str = "weights";
@@ -121,9 +121,15 @@ impl Difference {
 }
 
 impl EngineIdentity {
-    fn model_names(&self) -> BTreeSet<&String> {
+    pub(crate) fn model_names(&self) -> BTreeSet<&String> {
         let Contract { aliases, model_key, .. } = &self.contract;
         if aliases.is_empty() { BTreeSet::from([&model_key.model]) } else { aliases.iter().collect() }
+    }
+
+    /// The same for engines that share blocks.
+    pub(crate) fn sharing_key(&self) -> u64 {
+        let alone = (self.revision == Identity::PRIVATE).then_some(&self.endpoint);
+        Checksum::of(&codec::encode(&(&self.contract.model_key, &self.revision, alone))).get()
     }
 
     fn shares_with(&self, other: &Self) -> bool {

@@ -116,19 +116,25 @@ pub(crate) fn reached(tiers: &Tiers) -> Vec<(Limit, String)> {
 
 /// All shortfalls.
 pub(crate) fn shortfalls(tiers: &Tiers) -> Shortfalls {
+    let mut all = without_budget(tiers);
+    all.extend(tiers.disk.as_deref().and_then(of_budget));
+    Shortfalls { all }
+}
+
+/// All but a spent budget of writes, of which the report knows more.
+pub(crate) fn without_budget(tiers: &Tiers) -> Vec<Shortfall> {
     let mut all = Vec::new();
     if let Some(disk) = &tiers.disk {
         all.extend(
             disk.drives().iter().zip(disk.slowdowns()).filter_map(|(drive, slowdown)| of_drive(drive, slowdown)),
         );
-        all.extend(of_budget(disk));
     }
     all.extend(of_memory(&tiers.arenas.all()));
     for (limit, place) in reached(tiers) {
         let [_, seen, remedy] = limit.words();
         all.push(Shortfall { seen: format!("{place}: {seen}"), remedy: remedy.to_owned() });
     }
-    Shortfalls { all }
+    all
 }
 
 fn of_drive(drive: &Drive, slowdown: f64) -> Option<Shortfall> {

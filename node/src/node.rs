@@ -162,7 +162,13 @@ impl Node {
         let told = Told::start(&basis, &tiers, clustered.as_ref(), gate);
         Disputes::register(Arc::clone(&told.healing), Arc::clone(&engines), &telemetry.registry);
         let heirs = Heirs::open(&config.state_dir, Arc::clone(&contracts), tiers.clone(), peers);
-        let accounting = Accounting::new(tiers.clone(), config.host_memory, &telemetry.registry);
+        let accounting = Accounting::new(
+            config.name.clone(),
+            tiers.clone(),
+            Arc::clone(&engines),
+            config.host_memory,
+            &telemetry.registry,
+        );
         match (&clustered, &fabric) {
             (Some(clustered), _) => {
                 clustered.serve(

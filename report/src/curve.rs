@@ -1,17 +1,13 @@
-//! Hits against memory and against drives. The samples of all nodes are replayed together, since a chat that was evicted goes
-//! on at any host.
+//! Hits against memory and against drives, within the drives' budget of writes.
 //!
 //! The replay only says by how much the misses would differ: at the present sizes, the curve is what engines have counted.
 //! So it does not matter whether the few blocks that all prompts begin with are in the sample.
 
-use std::cmp::Reverse;
-
-use hashbrown::HashSet;
 use serde::{Deserialize, Serialize};
-use weft_types::Tier;
 
-use crate::miniature::Miniature;
-use crate::sample::{Capacity, Reference, Sample, Use, thin};
+use crate::conditions::WriteLimit;
+use crate::replay::{Replay, Room};
+use crate::sample::{Sample, Use};
 use crate::tally::sum;
 use crate::words::share;
 
@@ -20,6 +16,8 @@ const MEMORY: [f64; 7] = [0.0, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0];
 const DRIVES: [f64; 5] = [0.0, 0.5, 1.0, 2.0, 4.0];
 /// The same for hosts without drives, as multiples of their memory.
 const NEW_DRIVES: [f64; 5] = [0.0, 2.0, 4.0, 8.0, 32.0];
+/// Nodes refuse a smaller `disk.size`.
+const DRIVE_BYTES_MIN: f64 = (16 << 20) as f64;
 
 /// What other sizes would do for a model.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -36,6 +34,9 @@ pub struct Curve {
     pub memory: Vec<Point>,
     /// With other sizes of drives, and the present memory.
     pub drives: Vec<Point>,
+    /// With the present sizes and no budget of writes, if that is less than the drives would write.
+    #[serde(default)]
+    pub unlimited_writes: Option<Point>,
     /// Share of the prompts' tokens that were computed although they had been cached before.
     pub evicted_share: f64,
     /// The same for those that a node still had.
@@ -53,101 +54,90 @@ pub struct Point {
     pub hit_rate: f64,
     /// Share of them that come from drives.
     pub drive_rate: f64,
+    /// How many times a day the drives would be written without a budget.
+    #[serde(default)]
+    pub dwpd: f64,
+    /// The drives write more than their budget, from what it has saved. The hits will be fewer once that is spent.
+    #[serde(default)]
+    pub is_temporary: bool,
 }
 
-/// The references of all nodes in the order of time, each with whether it counts.
-struct Replay {
-    references: Vec<(Reference, bool)>,
-    level: u32,
+/// A node's sample, with what its drives may write of these blocks.
+#[derive(Clone, Debug)]
+pub(crate) struct Host {
+    pub(crate) sample: Sample,
+    pub(crate) writes: WriteLimit,
+    pub(crate) uptime_seconds: u64,
 }
 
 impl Curve {
     /// That of samples with the same model and size of blocks; `None`: engines have counted no prompts.
-    pub(crate) fn of(samples: &[Sample]) -> Option<Self> {
+    pub(crate) fn of(hosts: &[Host]) -> Option<Self> {
+        let samples: Vec<_> = hosts.iter().map(|host| &host.sample).collect();
         let tokens = sum(samples.iter().map(|sample| sample.tokens));
         let Sample { model, block_tokens, .. } = samples.first().filter(|_| tokens > 0)?;
         let hit_rate = share(sum(samples.iter().map(|sample| sample.hit_tokens)), tokens);
-        let all = |part: fn(&Capacity) -> u64| sum(samples.iter().map(|sample| part(&sample.capacity))) as f64;
-        let present = [all(|it| it.device_blocks), all(|it| it.memory_blocks), all(|it| it.drive_blocks)];
-        let [device, memory, drive] = present;
-        let replay = Replay::of(samples);
-        let rate = |blocks: u64| share(blocks << replay.level, tokens) * f64::from(*block_tokens);
-        let [present_misses, _] = replay.with(present);
-        let point = |blocks: [f64; 3], bytes: f64| {
-            let [misses, from_drives] = replay.with(blocks);
-            let hit_rate = (hit_rate + (rate(present_misses) - rate(misses))).clamp(0.0, 1.0);
-            let bytes = (bytes / samples.len() as f64) as u64;
-            Point { bytes, is_present: blocks == present, hit_rate, drive_rate: rate(from_drives).min(hit_rate) }
+        let rate = |blocks: f64| blocks * f64::from(*block_tokens) / tokens as f64;
+        let mean = |of: fn(&Host) -> f64| hosts.iter().map(of).sum::<f64>() / hosts.len() as f64;
+        let mut replay =
+            Replay::of(&samples, mean(|it| it.writes.first_balance_days), mean(|it| it.uptime_seconds as f64))?;
+
+        let has_drives = samples.iter().any(|sample| sample.capacity.drive_blocks > 0);
+        let drives_now = if has_drives { 1.0 } else { 0.0 };
+        let room = |memory: f64, drives: f64| room(hosts, has_drives, memory, drives);
+        let present = room(1.0, drives_now);
+        replay.calibrate(present);
+        let now = replay.with(present);
+        let point = |room: Room, bytes: f64| {
+            let outcome = if room == present { now } else { replay.with(room) };
+            let hit_rate = (hit_rate + rate(now.lost - outcome.lost)).clamp(0.0, 1.0);
+            Point {
+                bytes: bytes as u64,
+                is_present: room == present,
+                hit_rate,
+                drive_rate: rate(outcome.from_drives).min(hit_rate),
+                dwpd: outcome.writes_per_day / room.drive.max(1.0),
+                is_temporary: outcome.is_temporary,
+            }
         };
-        let memory_bytes = all(|it| it.memory_bytes);
-        let drives = match drive > 0.0 {
-            true => DRIVES.map(|times| point([device, memory, times * drive], times * all(|it| it.drive_bytes))),
-            false => NEW_DRIVES.map(|times| point([device, memory, times * memory], times * memory_bytes)),
+        let memory_bytes = mean(|it| it.sample.capacity.memory_bytes as f64);
+        let drive_bytes = mean(|it| it.sample.capacity.drive_bytes as f64);
+        let drives = match has_drives {
+            true => DRIVES.map(|times| point(room(1.0, times), times * drive_bytes)),
+            false => {
+                let scale = (DRIVE_BYTES_MIN / (NEW_DRIVES[1] * memory_bytes.max(1.0))).max(1.0);
+                NEW_DRIVES.map(|times| point(room(1.0, scale * times), scale * times * memory_bytes))
+            }
         };
-        let [evicted_share, late_share] = replay.lost().map(rate);
+        let is_limited = now.writes_per_day > present.writes_per_day;
         Some(Self {
             model: model.clone(),
-            hosts: samples.len() as u64,
-            sampled_one_in: 1 << replay.level,
-            observed_seconds: replay.references.first()?.0.ms / 1000,
-            memory: MEMORY.map(|times| point([device, times * memory, drive], times * memory_bytes)).into(),
+            hosts: hosts.len() as u64,
+            sampled_one_in: replay.one_in,
+            observed_seconds: replay.observed_ms / 1000,
+            memory: MEMORY.map(|times| point(room(times, drives_now), times * memory_bytes)).into(),
             drives: drives.into(),
-            evicted_share,
-            late_share,
+            unlimited_writes: is_limited.then(|| point(Room { writes_per_day: f64::MAX, ..present }, drive_bytes)),
+            evicted_share: rate(replay.measured(Use::Missed)),
+            late_share: rate(replay.measured(Use::Late)),
         })
     }
 }
 
-impl Replay {
-    fn of(samples: &[Sample]) -> Self {
-        let level = samples.iter().map(|sample| sample.level.min(u32::BITS)).max().unwrap_or(0);
-        let mut references = Vec::new();
-        for sample in samples {
-            references.extend(
-                thin(sample.references.iter().copied(), level).map(|one| (one, sample.counted_ms.contains(&one.ms))),
-            );
-        }
-        references.sort_by_key(|(one, _)| Reverse(one.ms));
-        Self { references, level }
+/// The room with so many times the memory, and the drives. Without any drives, that is times the memory, too.
+fn room(hosts: &[Host], has_drives: bool, memory: f64, drives: f64) -> Room {
+    let mut room = Room { device: 0.0, memory: 0.0, drive: 0.0, writes_per_day: 0.0 };
+    for Host { sample: Sample { capacity, .. }, writes, .. } in hosts {
+        let [blocks, bytes] = match has_drives {
+            true => [capacity.drive_blocks, capacity.drive_bytes],
+            false => [capacity.memory_blocks, capacity.memory_bytes],
+        };
+        room.device += capacity.device_blocks as f64;
+        room.memory += memory * capacity.memory_blocks as f64;
+        room.drive += drives * blocks as f64;
+        room.writes_per_day += writes.bytes_per_day_at(drives * bytes as f64) * share(blocks, bytes);
     }
-
-    /// The counted misses, and hits on drives, if devices, memory and drives have room for so many blocks.
-    fn with(&self, blocks: [f64; 3]) -> [u64; 2] {
-        let slots =
-            |blocks: f64| (blocks / (1_u64 << self.level) as f64).min(self.references.len() as f64).round() as u32;
-        let mut caches = Miniature::new(blocks.map(slots));
-        let mut misses = 0;
-        let mut from_drives = 0;
-        let mut names = Vec::new();
-        for prompt in self.references.chunk_by(|_, (next, _)| next.follows) {
-            names.clear();
-            for &(Reference { name, kind, .. }, counts) in prompt {
-                let tier = caches.tier_of(name);
-                let is_needed = kind != Use::Stored;
-                misses += u64::from(counts && is_needed && tier.is_none());
-                from_drives += u64::from(counts && is_needed && tier == Some(Tier::Disk));
-                // To store what was missed is no further use.
-                names.extend((is_needed || tier.is_none()).then_some(name));
-            }
-            caches.compute(&names);
-        }
-        [misses, from_drives]
-    }
-
-    /// The counted blocks that were missed after they had been cached, and those that came too late.
-    fn lost(&self) -> [u64; 2] {
-        let mut cached = HashSet::new();
-        let mut lost = [0; 2];
-        for &(Reference { name, kind, .. }, counts) in &self.references {
-            match kind {
-                Use::Found | Use::Stored => _ = cached.insert(name),
-                Use::Missed | Use::Late => {
-                    lost[usize::from(kind == Use::Late)] += u64::from(cached.remove(&name) && counts)
-                }
-            }
-        }
-        lost
-    }
+    room
 }
 
 #[cfg(test)]

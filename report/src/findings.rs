@@ -1,15 +1,17 @@
 //! What routers and nodes tell each other for a report, and all of it together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use weft_types::{RequestTag, control_message, methods};
 
 use crate::attribution::Prefill;
-use crate::curve::Curve;
+use crate::conditions::{Conditions, WriteLimit};
+use crate::curve::{Curve, Host};
 use crate::ledger::{Labels, Span};
 use crate::sample::{Sample, Sampler};
-use crate::tally::Tally;
+use crate::tally::{Tally, sum};
+use crate::words::share;
 
 // Releases before 0.2.0 refuse these.
 methods! {
@@ -55,6 +57,15 @@ pub struct ExcerptResponse {
 
 control_message!(Tags, Prefills, ExcerptRequest, ExcerptResponse);
 
+/// What a node has said.
+#[derive(Clone, PartialEq, Debug)]
+pub struct NodeResponse {
+    /// Its response to [`AskExcerpt`].
+    pub counts: ExcerptResponse,
+    /// The default for a node of an earlier release.
+    pub conditions: Conditions,
+}
+
 /// What one process has counted in a span.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Excerpt {
@@ -72,6 +83,12 @@ pub struct Findings {
     pub(crate) routers: BTreeMap<u64, Excerpt>,
     pub(crate) nodes: BTreeMap<u64, Excerpt>,
     pub(crate) curves: Vec<Curve>,
+    /// Those of `nodes`.
+    #[serde(default)]
+    pub(crate) conditions: BTreeMap<u64, Conditions>,
+    /// Models for which routers have one engine compute a prompt, and another one respond.
+    #[serde(default)]
+    pub disaggregated: BTreeSet<String>,
     /// Whether there are nodes, even if none has answered.
     pub has_nodes: bool,
     /// Who has not answered, and why.
@@ -81,9 +98,9 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Replays the samples of nodes, which takes up to a second. Errors name who has not answered.
+    /// Replays the samples of nodes, which takes a second or so. Errors name who has not answered.
     #[must_use]
-    pub fn of(routers: Vec<Result<Excerpt, String>>, nodes: Vec<Result<ExcerptResponse, String>>) -> Self {
+    pub fn of(routers: Vec<Result<Excerpt, String>>, nodes: Vec<Result<NodeResponse, String>>) -> Self {
         let mut findings = Self { has_nodes: !nodes.is_empty(), ..Self::default() };
         for router in routers {
             match router {
@@ -91,20 +108,32 @@ impl Findings {
                 Err(reason) => findings.missing.push(reason),
             }
         }
-        let mut by_format = BTreeMap::<_, Vec<Sample>>::new();
+        let mut by_format = BTreeMap::<_, Vec<Host>>::new();
         for node in nodes {
             match node {
-                Ok(ExcerptResponse { excerpt, samples }) => {
-                    findings.nodes.insert(excerpt.process, excerpt);
+                Ok(NodeResponse { counts: ExcerptResponse { excerpt, samples }, conditions }) => {
+                    let drive_bytes = sum(samples.iter().map(|sample| sample.capacity.drive_bytes));
                     for sample in samples {
-                        by_format.entry((sample.model.clone(), sample.block_tokens)).or_default().push(sample);
+                        // Models share the budget as they share the drives.
+                        let part = share(sample.capacity.drive_bytes, drive_bytes);
+                        let bytes_per_day = (part * conditions.writes.bytes_per_day as f64) as u64;
+                        let writes = WriteLimit { bytes_per_day, ..conditions.writes };
+                        let hosts = by_format.entry((sample.model.clone(), sample.block_tokens)).or_default();
+                        hosts.push(Host { sample, writes, uptime_seconds: excerpt.uptime_seconds });
                     }
+                    findings.conditions.insert(excerpt.process, conditions);
+                    findings.nodes.insert(excerpt.process, excerpt);
                 }
                 Err(reason) => findings.missing.push(reason),
             }
         }
-        findings.curves = by_format.values().filter_map(|samples| Curve::of(samples)).collect();
+        findings.curves = by_format.values().filter_map(|hosts| Curve::of(hosts)).collect();
         findings
+    }
+
+    /// What routers and nodes have counted.
+    pub(crate) fn processes(&self) -> impl Iterator<Item = &Excerpt> {
+        self.routers.values().chain(self.nodes.values())
     }
 
     /// Adds what another process has gathered, of the same cluster or of another one.
@@ -114,6 +143,8 @@ impl Findings {
         }
         self.routers.extend(other.routers);
         self.nodes.extend(other.nodes);
+        self.conditions.extend(other.conditions);
+        self.disaggregated.extend(other.disaggregated);
         self.has_nodes |= other.has_nodes;
         self.missing.extend(other.missing);
         self.missing.sort();

@@ -9,11 +9,12 @@ use weft_types::PrefixChange;
 
 use crate::actions::{self, Action};
 use crate::curve::Curve;
-use crate::findings::{Excerpt, Findings};
+use crate::findings::Findings;
 use crate::ledger::{Labels, Span};
 use crate::query::{Dimension, Query};
-use crate::tally::{BreakTally, Reason, Source, Tally};
+use crate::tally::{BreakTally, Reason, Source, Tally, sum};
 use crate::words::{gpu_time, percent, share, short};
+use crate::{problems, unrouted};
 
 /// Share of the tokens from which on a gap in the counts is mentioned.
 const NOTABLE: f64 = 0.02;
@@ -37,7 +38,7 @@ pub struct Report {
     pub breaks: Vec<BreakRow>,
     /// For all requests of a model, whoever has sent them.
     pub curves: Vec<Curve>,
-    /// The best first. Their gains may overlap.
+    /// The best three, whose gains may overlap, and then what is wrong at nodes.
     pub actions: Vec<Action>,
     /// What the report lacks.
     pub notes: Vec<String>,
@@ -110,33 +111,33 @@ pub struct BreakRow {
 }
 
 impl Report {
-    /// Routers know more about a request than nodes do. So the nodes' counts are only used if routers have none.
+    /// Routers know more about a request than nodes do. So the nodes' counts are used for what routers have not counted.
     #[must_use]
     pub fn of(findings: &Findings, query: &Query) -> Self {
-        let is_routed = findings.nodes.is_empty() || findings.routers.values().any(|router| !router.rows.is_empty());
-        let counters = if is_routed { &findings.routers } else { &findings.nodes };
-        let mut rows = selected(counters, query);
-        if !is_routed {
-            for (labels, tally) in &mut rows {
-                estimate_reasons(tally, findings.curves.iter().find(|curve| curve.model == labels.model));
-            }
-        }
+        let is_selected = |(labels, _): &(Labels, Tally)| query.selects(labels);
+        let mut rows: Vec<_> = unrouted::rows(findings).into_iter().filter(is_selected).collect();
+        let unrouted_tokens = sum(rows.iter().map(|(_, tally)| tally.tokens()));
+        rows.extend(findings.routers.values().flat_map(|router| &router.rows).filter(|row| is_selected(row)).cloned());
         let price = query.price.or(findings.price);
         let all: Tally = rows.iter().map(|(_, tally)| tally).sum();
         let [models, tenants, applications] = Dimension::ALL.map(|by| grouped(&rows, |labels| by.of(labels)));
         let curves: Vec<_> =
             findings.curves.iter().filter(|curve| models.contains_key(&curve.model)).cloned().collect();
         let breaks = breaks(&rows);
-        let mut actions: Vec<_> =
+        let mut advice: Vec<_> =
             curves.iter().flat_map(|curve| actions::for_curve(curve, &models[&curve.model])).collect();
-        actions.extend(breaks.iter().map(BreakRow::action));
-        actions.extend(actions::for_reasons(&all, findings.has_nodes));
+        for row in breaks.iter().filter(|row| row.application != Labels::OTHERS) {
+            advice.push(actions::for_break(&row.application, row.change, &row.place, row.tokens));
+        }
+        advice.extend(actions::for_reasons(&all, findings.has_nodes));
+        let mut actions = actions::best(advice, &all, price);
+        actions.extend(problems::actions(findings, &actions, |model| models.contains_key(model)));
         let [model, tenant, application] = [models, tenants, applications].map(|tallies| {
             let mut groups: Vec<_> = tallies.iter().map(|(name, tally)| Group::of(name, tally, price)).collect();
             groups.sort_by_key(|group| Reverse(group.prompt_tokens));
             groups
         });
-        let uptime = counters.values().map(|one| one.uptime_seconds).max().unwrap_or(0);
+        let uptime = findings.processes().map(|one| one.uptime_seconds).max().unwrap_or(0);
         let span_seconds = Span { since: query.span.since.min(uptime).max(query.span.until), ..query.span };
         Self {
             span_seconds,
@@ -147,8 +148,8 @@ impl Report {
             by: Labels { model, tenant, application },
             breaks,
             curves,
-            actions: actions::best(actions, &all, price),
-            notes: notes(findings, &Query { span: span_seconds, ..query.clone() }, &all, is_routed),
+            actions,
+            notes: notes(findings, &Query { span: span_seconds, ..query.clone() }, &all, unrouted_tokens),
         }
     }
 }
@@ -183,37 +184,12 @@ impl Group {
     }
 }
 
-impl BreakRow {
-    fn action(&self) -> Action {
-        Action::new(
-            Reason::Client.as_str(),
-            self.tokens,
-            format!("{} {} ({})", self.application, self.says, self.place),
-            self.change.fix(),
-        )
-    }
-}
-
-fn selected(excerpts: &BTreeMap<u64, Excerpt>, query: &Query) -> Vec<(Labels, Tally)> {
-    excerpts.values().flat_map(|excerpt| &excerpt.rows).filter(|(labels, _)| query.selects(labels)).cloned().collect()
-}
-
 fn grouped<'a, K: Ord>(rows: &'a [(Labels, Tally)], key: impl Fn(&'a Labels) -> K) -> BTreeMap<K, Tally> {
     let mut groups = BTreeMap::<K, Tally>::new();
     for (labels, tally) in rows {
         groups.entry(key(labels)).or_default().add(tally);
     }
     groups
-}
-
-/// A node counts all computed tokens as new. The sample shows how many were not.
-fn estimate_reasons(tally: &mut Tally, curve: Option<&Curve>) {
-    let Some(curve) = curve else { return };
-    for (reason, share) in [(Reason::TooSlow, curve.late_share), (Reason::Evicted, curve.evicted_share)] {
-        let tokens = tally.because(Reason::New).min((share * tally.tokens() as f64).round() as u64);
-        tally.reasons[Reason::New as usize] -= tokens;
-        tally.reasons[reason as usize] = tokens;
-    }
 }
 
 fn breaks(rows: &[(Labels, Tally)]) -> Vec<BreakRow> {
@@ -275,10 +251,11 @@ fn verdict(all: &Tally, has_nodes: bool, price: Option<f64>) -> String {
     }
 }
 
-fn notes(findings: &Findings, query: &Query, all: &Tally, is_routed: bool) -> Vec<String> {
+fn notes(findings: &Findings, query: &Query, all: &Tally, unrouted_tokens: u64) -> Vec<String> {
     let mut notes: Vec<_> =
         findings.missing.iter().map(|reason| format!("Left out, since it does not answer: {reason}")).collect();
-    let (role, counters) = if is_routed { ("router", &findings.routers) } else { ("node", &findings.nodes) };
+    let (role, counters) =
+        if findings.nodes.is_empty() { ("router", &findings.routers) } else { ("node", &findings.nodes) };
     let youngest = counters.values().map(|one| one.uptime_seconds).min().unwrap_or(u64::MAX);
     if youngest.saturating_add(60) < query.span.since {
         let age = humantime::format_duration(Duration::from_secs(youngest));
@@ -290,15 +267,17 @@ fn notes(findings: &Findings, query: &Query, all: &Tally, is_routed: bool) -> Ve
     if share(all.from(Source::Cache), all.tokens()) >= NOTABLE {
         notes.push("Some hits have no tier, and do not count as saved. That takes weft's connector and a node, both 0.2.0 or later.".to_owned());
     }
-    let at_nodes: Tally = selected(&findings.nodes, query).iter().map(|(_, tally)| tally).sum();
-    let unrouted = at_nodes.tokens().saturating_sub(all.tokens());
-    if query.only.application.is_none() && share(unrouted, at_nodes.tokens()) >= NOTABLE {
-        notes.push(format!("Engines counted {} more tokens, of requests that still run or did not pass these routers. `weft report --node` has all.", short(unrouted)));
+    if share(unrouted_tokens, all.tokens()) >= NOTABLE {
+        let which = match unrouted_tokens == all.tokens() {
+            true => "Nodes counted this".to_owned(),
+            false => format!(
+                "Only nodes counted {} of the tokens: these requests still run, passed none of these routers, or came before a router's restart",
+                short(unrouted_tokens)
+            ),
+        };
+        notes.push(format!("{which}. Nodes see no applications or messages, and estimate reasons from a sample: a changed prefix counts as new."));
     }
-    if all.requests > 0 && !is_routed {
-        notes.push("Nodes counted this. They see no applications or messages, and estimate reasons from a sample: a changed prefix counts as new.".to_owned());
-    }
-    if all.requests == 0 && counters.values().any(|one| !one.rows.is_empty()) {
+    if all.requests == 0 && findings.processes().any(|one| !one.rows.is_empty()) {
         notes.push(
             "Other requests were counted: a report without a model, tenant or application lists their names."
                 .to_owned(),

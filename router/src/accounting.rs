@@ -8,6 +8,7 @@ mod application;
 mod collector;
 mod config;
 mod devices;
+mod experience;
 mod outlook;
 
 use std::collections::BTreeMap;
@@ -22,7 +23,8 @@ use weft_prompts::nodes::Nodes;
 use weft_prompts::tracker::Tracked;
 use weft_prompts::turns::Turns;
 use weft_report::{
-    AskExcerpt, AskPrefills, Excerpt, ExcerptRequest, ExcerptResponse, Labels, Ledger, Prefill, Span, Tags, Tally,
+    AskConditions, AskExcerpt, AskPrefills, Excerpt, ExcerptRequest, Labels, Ledger, NodeResponse, Prefill, Span, Tags,
+    Tally,
 };
 use weft_types::{NodeId, RequestTag};
 
@@ -31,6 +33,7 @@ pub(crate) use self::application::Application;
 use self::collector::PrefillMetrics;
 pub use self::config::ReportConfig;
 use self::devices::Devices;
+use self::experience::Experiences;
 pub(crate) use self::outlook::Outlook;
 use crate::metrics::Metrics;
 use crate::usage::Usage;
@@ -51,6 +54,7 @@ pub(crate) struct Accounting {
     application_sources: Vec<HeaderName>,
     pub(crate) turns: Turns,
     pub(crate) devices: Mutex<Devices>,
+    experiences: Mutex<Experiences>,
     ledger: Arc<Mutex<Ledger>>,
     metrics: Arc<Metrics>,
     /// `None` without metadata.
@@ -80,6 +84,7 @@ impl Accounting {
             application_sources: config.application.iter().filter_map(|name| name.parse().ok()).collect(),
             turns: Turns::default(),
             devices: Mutex::default(),
+            experiences: Mutex::default(),
             ledger,
             metrics,
             nodes,
@@ -125,11 +130,18 @@ impl Accounting {
     }
 
     /// What all nodes have counted.
-    pub(crate) async fn of_nodes(&self, span: Span) -> Vec<Result<ExcerptResponse, String>> {
+    pub(crate) async fn of_nodes(&self, span: Span) -> Vec<Result<NodeResponse, String>> {
         let Some(nodes) = &self.nodes else { return Vec::new() };
         let roster = nodes.roster();
         let request = ExcerptRequest { span, nodes: roster.nodes.len() as u32 };
-        join_all(roster.nodes.keys().map(|node| nodes.call_waiting::<AskExcerpt>(node, &request, SAMPLE_WITHIN))).await
+        let ask = async |node| {
+            let (counts, conditions) = tokio::join!(
+                nodes.call_waiting::<AskExcerpt>(node, &request, SAMPLE_WITHIN),
+                nodes.call_waiting::<AskConditions>(node, &(), SAMPLE_WITHIN)
+            );
+            Ok(NodeResponse { counts: counts?, conditions: conditions.unwrap_or_default() })
+        };
+        join_all(roster.nodes.keys().map(ask)).await
     }
 
     async fn settle(&self) {
@@ -158,11 +170,11 @@ impl Accounting {
         if !was_answered && prefill.is_none() {
             return;
         }
-        let tally = account.tally(prefill, *usage, seen);
+        let model = account.model.card.parent.as_deref().unwrap_or(&account.model.name);
+        let tally = account.tally(prefill, *usage, seen, self.experiences.lock().of(model));
         if let Some((endpoint, chunks)) = &account.on_device {
             self.devices.lock().learn(endpoint, tally.tokens(), *chunks);
         }
-        let model = account.model.card.parent.as_deref().unwrap_or(&account.model.name);
         let tenant = self.metrics.tenants.label(account.tenant.as_ref());
         let labels = Labels { model, tenant, application: account.application.as_str() };
         self.ledger.lock().add(self.started.elapsed().as_secs(), labels, &tally);

@@ -52,6 +52,8 @@ pub enum PrefixChange {
     Message,
     /// 6: fewer earlier messages.
     Compaction,
+    /// 7: earlier turns without their reasoning. Most often, the model's template leaves it out.
+    Reasoning,
 }
 
 impl PrefixChange {
@@ -96,6 +98,11 @@ impl PrefixChange {
             Self::Compaction => {
                 ["compaction", "drops or compacts its history", "compact less often, and more at a time"]
             }
+            Self::Reasoning => [
+                "reasoning",
+                "loses the reasoning between tool calls when the user speaks again",
+                "send it back, and if the model's template drops it, look for an option in `chat_template_kwargs`",
+            ],
         }
     }
 }

@@ -172,7 +172,7 @@ pub(crate) async fn start(
         };
         folders.push(Folder { path: path.clone(), part, open: Box::new(open), prepare: prepare(path), options });
     }
-    let wear = Wear::new(record.budget(), bytes_per_day(config, &found, &parts));
+    let wear = Wear::new(record.budget(), bytes_per_day(config, &found, &parts), config.write_budget.is_some());
     let disk = run(config.size, wear, folders, wakeup, demotes, changed, tasks).await?;
     let worn = Arc::clone(&disk);
     tasks.tracker.spawn(record.keep_saved(file, move || worn.wear.budget(), tasks.stop.clone()));

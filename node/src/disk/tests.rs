@@ -217,7 +217,7 @@ impl World {
         };
         let disk = start::run(
             size,
-            Wear::new(WriteBudget::new(1.0), Vec::new()),
+            Wear::new(WriteBudget::new(1.0), Vec::new(), false),
             folders,
             wakeup,
             demotes,

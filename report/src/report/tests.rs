@@ -3,7 +3,9 @@
 use weft_types::PrefillCounts;
 
 use super::*;
-use crate::{ExcerptResponse, Foreknowledge, Observation, Prefill};
+use crate::{
+    Conditions, EngineModel, Excerpt, ExcerptResponse, Foreknowledge, NodeResponse, Observation, Prefill, Problem,
+};
 
 fn excerpt(process: u64, loaded: u32, load_seconds: u32) -> Excerpt {
     let counts = PrefillCounts {
@@ -53,12 +55,73 @@ fn a_router_counts_once_however_many_have_asked_it() {
     assert_eq!((all.actions[0].kind.as_str(), all.actions[0].gpu_hours), ("nodes", 2.0));
 }
 
+fn node(process: u64, conditions: Conditions) -> Result<NodeResponse, String> {
+    Ok(NodeResponse {
+        counts: ExcerptResponse { excerpt: excerpt(process, 450_000, 45), samples: Vec::new() },
+        conditions,
+    })
+}
+
+/// Two nodes have counted a request each, and a router one of them under these labels.
+fn half_routed(model: &str, tenant: &str, conditions: &Conditions) -> Findings {
+    let mut routed = excerpt(1, 450_000, 45);
+    routed.rows[0].0 = Labels { model: model.to_owned(), tenant: tenant.to_owned(), application: "chat".to_owned() };
+    Findings::of(vec![Ok(routed)], [7, 8].map(|process| node(process, conditions.clone())).into())
+}
+
+fn serving(names: &[&str], identity: u64) -> Conditions {
+    let engine = EngineModel { names: names.iter().map(ToString::to_string).collect(), identity };
+    Conditions { node: format!("node-{identity}"), engines: vec![engine], ..Conditions::default() }
+}
+
 #[test]
-fn requests_that_pass_no_router_are_reported_or_mentioned() {
-    let nodes =
-        || [7, 8].map(|process| Ok(ExcerptResponse { excerpt: excerpt(process, 0, 0), samples: Vec::new() })).into();
-    let idle = report(&Findings::of(vec![Ok(Excerpt::default())], nodes()), "");
+fn totals_are_the_nodes_whatever_routers_call_the_model_and_the_tenant() {
+    let nodes = [7, 8].map(|process| node(process, Conditions::default()));
+    let idle = report(&Findings::of(vec![Ok(Excerpt::default())], nodes.into()), "");
     assert!(idle.total.requests == 2 && idle.notes[0].starts_with("Nodes counted this"));
-    let half = report(&Findings::of(vec![Ok(excerpt(1, 0, 0))], nodes()), "");
-    assert!(half.total.requests == 1 && half.notes[0].starts_with("Engines counted 1.0 M more"));
+    for (model, tenant) in [("", ""), ("", "(others)"), ("alias", "")] {
+        let half = report(&half_routed(model, tenant, &serving(&["", "alias"], 1)), "");
+        assert_eq!(
+            (&half.total.sources, half.total.saved),
+            (&idle.total.sources, idle.total.saved),
+            "{model} {tenant}"
+        );
+        assert!(half.notes[0].starts_with("Only nodes counted 1.0 M"));
+    }
+}
+
+#[test]
+fn a_model_without_nodes_is_added_and_a_prompt_that_was_handed_over_counts_once() {
+    let conditions = Conditions::default();
+    assert_eq!(report(&half_routed("other", "", &conditions), "").total.prompt_tokens, 3_000_000);
+    let handed_over = Findings { disaggregated: [String::new()].into(), ..half_routed("", "", &conditions) };
+    assert_eq!(report(&handed_over, "").total.prompt_tokens, 1_000_000);
+}
+
+#[test]
+fn what_is_wrong_at_nodes_is_an_action_without_a_gain() {
+    let nodes = [1, 2].map(|number| {
+        let mut conditions = serving(&[""], number);
+        conditions.writes.is_spent = true;
+        conditions.problems.push(Problem { seen: "the drive has failed".to_owned(), remedy: "replace it".to_owned() });
+        node(number, conditions)
+    });
+    let actions = report(&Findings::of(Vec::new(), nodes.into()), "").actions;
+    let kinds: Vec<_> = actions.iter().map(|action| (action.kind.as_str(), action.tokens)).collect();
+    assert_eq!(kinds, [("not_shared", 0), ("write_budget", 0), ("doctor", 0)]);
+    assert_eq!(actions[2].says, "node-1: the drive has failed (and 1 more)");
+}
+
+#[test]
+fn applications_that_count_together_get_no_advice() {
+    let broken = Some(crate::Break { change: PrefixChange::Tools, message: 0, tokens: 0..1_000 });
+    let prefill = Prefill { counts: PrefillCounts { tokens: 1_000, ..PrefillCounts::default() }, ..Prefill::default() };
+    let tally = Tally::of(
+        Observation { prefill, device_is: Source::Device },
+        &Foreknowledge { broken, ..Foreknowledge::default() },
+    );
+    let row = |name: &str| (Labels { application: name.to_owned(), ..Labels::default() }, tally.clone());
+    let excerpt = Excerpt { rows: vec![row(Labels::OTHERS), row("agent")], ..Excerpt::default() };
+    let report = report(&Findings::of(vec![Ok(excerpt)], Vec::new()), "");
+    assert!(report.breaks.len() == 2 && report.actions.len() == 1 && report.actions[0].says.starts_with("agent "));
 }

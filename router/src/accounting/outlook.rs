@@ -17,7 +17,8 @@ metrics! {
         /// Hit rate that all routers' requests of the last hour would have had with this size of a tier on each host: memory
         /// or drives. Up to 5 minutes old.
         curve: GaugeVec("weft_router_curve_hit_ratio"; "model", "tier", "size"),
-        /// Computed tokens of the last hour that the report's three best actions would have saved. Up to 5 minutes old.
+        /// Computed tokens of the last hour that the report's actions would have saved; 0: that cannot be predicted. Up to 5
+        /// minutes old.
         actions: GaugeVec("weft_router_action_gain_tokens"; "action", "fix"),
     }
 }

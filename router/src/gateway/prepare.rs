@@ -85,7 +85,7 @@ impl Gateway {
             prompt.is_tracked().then(|| Tagging::new(*tag, surface, headers, &scan, responses.name.is_some()));
         let space = history::space(&model.name, &sender.caller);
         let application = surface.has_prompt().then(|| self.accounting.application(headers));
-        let origin = application.map(|name| Origin::new(space, session, &name, &scan));
+        let origin = application.map(|name| Origin::new(space, &name, &scan));
         // Requests with the same key begin alike: they should go where the others went.
         let session = session.or(scan.cache_key);
         let salt = prompt.salt.as_deref().unwrap_or(sender.caller.salt());

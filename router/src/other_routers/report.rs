@@ -10,6 +10,8 @@ use futures_util::future::join_all;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+use weft_engines::endpoint::PrefillRole;
+use weft_engines::models::Model;
 use weft_prompts::turns::TurnList;
 use weft_report::{AskExcerpt, Excerpt, ExcerptRequest, ExcerptResponse, Findings, Query, Span};
 use weft_service::admin::{Content, Page};
@@ -37,6 +39,9 @@ pub(crate) async fn gather(fabric: Option<Fabric>, gateway: Arc<Gateway>, span: 
     routers.push(Ok(own));
     let mut findings = spawn_blocking(|| Findings::of(routers, nodes)).await.unwrap_or_default();
     findings.price = accounting.price;
+    let has_roles =
+        |model: &&Arc<Model>| model.served.iter().any(|it| it.endpoint.prefill_role != PrefillRole::ForItself);
+    findings.disaggregated = gateway.models.load().served().filter(has_roles).map(|model| model.name.clone()).collect();
     findings
 }
 

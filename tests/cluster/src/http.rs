@@ -50,11 +50,11 @@ pub fn post_as(url: &str, key: &str, body: &Value) -> Result<(u16, Value)> {
     post_with(Request::builder().header("x-api-key", key), url, body)
 }
 
-/// Like [`post`], with this user agent.
+/// Like [`post`], with this user agent. The body may be JSON as text.
 ///
 /// # Errors
 /// See [`post`].
-pub fn post_by(url: &str, agent: &str, body: &Value) -> Result<(u16, Value)> {
+pub fn post_by(url: &str, agent: &str, body: &impl ToString) -> Result<(u16, Value)> {
     post_with(Request::builder().header("user-agent", agent), url, body)
 }
 
@@ -72,7 +72,7 @@ pub fn begin(address: &str, path: &str, body: &Value) -> Result<TcpStream> {
     Ok(client)
 }
 
-fn post_with(request: request::Builder, url: &str, body: &Value) -> Result<(u16, Value)> {
+fn post_with(request: request::Builder, url: &str, body: &impl ToString) -> Result<(u16, Value)> {
     let body = Full::new(Bytes::from(body.to_string()));
     let request = request.method(Method::POST).uri(url).header("content-type", "application/json");
     let (status, text) = send(request.body(body)?)?;

@@ -296,6 +296,24 @@ impl Cluster {
         Ok(())
     }
 
+    /// Kills a process, and starts it with further settings, in TOML. A table of them is added to the one that it has.
+    ///
+    /// # Errors
+    /// No such process, or the settings are not TOML.
+    pub fn reconfigure(&mut self, name: &str, settings: &str) -> Result<()> {
+        let file = self.state().join(format!("config/{name}.toml"));
+        let mut config: toml::Table = fs::read_to_string(&file)?.parse()?;
+        for (key, value) in settings.parse::<toml::Table>()? {
+            match (config.get_mut(&key), value) {
+                (Some(toml::Value::Table(table)), toml::Value::Table(more)) => table.extend(more),
+                (_, value) => _ = config.insert(key, value),
+            }
+        }
+        fs::write(file, config.to_string())?;
+        self.kill_and_wait(name)?;
+        self.start_again(name)
+    }
+
     /// The answer of `weft status --json`.
     ///
     /// # Errors

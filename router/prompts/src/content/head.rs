@@ -31,9 +31,10 @@ impl Head {
         self.tool_set = self.tool_set.wrapping_add(hash);
     }
 
-    pub(super) fn add_text(&mut self, seed: u64, text: &[u8]) {
+    /// Returns whether it is the longest text so far.
+    pub(super) fn add_text(&mut self, seed: u64, text: &[u8]) -> bool {
         if text.len() <= self.text_bytes as usize {
-            return;
+            return false;
         }
         self.text_bytes = u32::try_from(text.len()).unwrap_or(u32::MAX);
         let parts = text.rchunks_exact(self.step());
@@ -41,9 +42,10 @@ impl Head {
         for (window, part) in self.windows.iter_mut().zip(parts) {
             *window = (xxh3_64_with_seed(&part[..WINDOW_BYTES], seed) as u8).max(1);
         }
+        true
     }
 
-    /// About how many bytes at the end of the system prompt are the same in both.
+    /// About how many bytes at the end of that text are the same in both.
     pub(crate) fn common_end(&self, other: &Self) -> u32 {
         let same =
             self.windows.iter().zip(other.windows).take_while(|(ours, theirs)| **ours == *theirs && *theirs != 0);

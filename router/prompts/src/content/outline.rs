@@ -36,6 +36,8 @@ pub struct Outline {
     pub skipped_ends: usize,
     /// What comes before the user's first message.
     pub head: Head,
+    /// Where the longest text of the system prompt ends.
+    pub(crate) system_text_end: u32,
     /// The system prompt alone, if there are tools. Fingerprints begin with those, but many templates do not.
     pub system: Option<Box<Self>>,
     /// What its client asks to have kept, the longest time first; each following part is longer.
@@ -163,8 +165,8 @@ impl Visitor for Outliner {
             let sketched = text.len().min(SKETCHED_BYTES);
             let first = xxh3_64_with_seed(&text[..sketched], self.sketch ^ text.len() as u64);
             self.sketch = xxh3_64_with_seed(&text[text.len() - sketched..], first);
-        } else if self.role == Role::System {
-            self.outline.head.add_text(self.seed, text);
+        } else if self.role == Role::System && self.outline.head.add_text(self.seed, text) {
+            self.outline.system_text_end = self.fingerprinter.bytes() as u32;
         }
     }
 

@@ -17,7 +17,6 @@ const TELLING_BYTES: u32 = 96;
 pub struct Origin {
     /// Key of the model and the caller, as in the history.
     space: u64,
-    session: u64,
     application: u64,
     spelling: Spelling,
 }
@@ -26,12 +25,11 @@ pub struct Origin {
 type Spelling = (u32, u32);
 
 impl Origin {
-    /// `session`: the client's name for it.
-    pub fn new(space: u64, session: Option<&[u8]>, application: &str, scan: &Scan<'_>) -> Self {
+    /// That of an application's request.
+    pub fn new(space: u64, application: &str, scan: &Scan<'_>) -> Self {
         let [tools, ..] = scan.prompt();
         Self {
             space,
-            session: session.map_or(0, |name| xxh3_64_with_seed(name, !space)),
             application: xxh3_64_with_seed(application.as_bytes(), space),
             spelling: (tools.len() as u32, xxh3_64_with_seed(tools, space) as u32),
         }
@@ -76,14 +74,15 @@ pub(super) struct Keys {
     end: u64,
     last_message: u64,
     last_response: u64,
-    pub(super) session: u64,
+    /// Routers of 03f06e94 expect one more key.
+    unused: u64,
     /// The same for an application's requests with these tools in any order, and a system prompt that ends alike.
     pub(super) family: u64,
 }
 
 impl Keys {
     pub(super) fn all(self) -> impl Iterator<Item = u64> {
-        [self.end, self.last_message, self.last_response, self.session, self.family].into_iter().filter(|key| *key != 0)
+        [self.end, self.last_message, self.last_response, self.family].into_iter().filter(|key| *key != 0)
     }
 }
 
@@ -97,7 +96,7 @@ impl Turn {
             end: origin.end_key(outline, last),
             last_message: origin.message_key(outline, last),
             last_response: response.map_or(0, |at| origin.message_key(outline, at)),
-            session: origin.session,
+            unused: 0,
             family: if head.bytes == 0 {
                 0
             } else {

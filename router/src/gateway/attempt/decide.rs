@@ -144,7 +144,7 @@ impl Gateway {
         // The history is not told of all prompts that are found by their tokens.
         let is_indexed = prompt.counted && !model.keys.is_empty();
         let seen = sent.max(is_indexed.then(|| self.history.seen(routing.space(), routing.content()))).unwrap_or(0);
-        let lineage = self.accounting.turns.add(&prompt.outline, origin);
+        let lineage = self.accounting.turns.add(&prompt.outline, origin, seen);
         Some(Account::new(model, caller.tenant.clone(), *application, prompt, lineage, prompt.tokens_sent(seen)))
     }
 

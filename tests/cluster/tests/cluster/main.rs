@@ -13,6 +13,7 @@ mod a_real_envoy_forwards;
 mod a_removed_tenants_disk_is_locked;
 mod a_stolen_certificate_is_cut_off;
 mod a_tenant_keeps_to_its_quota;
+mod advice_comes_true;
 mod an_engine_is_killed;
 mod an_operator_pins_and_clears;
 mod blocks_reach_the_other_node;

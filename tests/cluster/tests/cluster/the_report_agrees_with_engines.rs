@@ -65,9 +65,29 @@ fn routers_and_nodes_count_the_same_and_the_clients_that_break_their_prefix_are_
     assert_eq!(json!(breaks), expected);
 }
 
-/// The report's total, once it has so many requests.
+#[test]
+fn one_routed_request_hides_no_others_and_a_routers_restart_loses_none() {
+    let mut cluster = Cluster::start(&["--device-tokens", "4096", "--kv-bytes", "256"]).unwrap();
+    let direct = (0..12).map(|at| ask(&cluster.engine(1), "chat", at % 6, at / 6));
+    let counts: Vec<_> = direct.chain([ask(&cluster.router(), "agent", 0, 0)]).collect();
+    let totals = |cluster: &Cluster| {
+        let counted = || Ok(cluster.operator(&["report"]).ok().filter(|it| it["total"]["requests"] == counts.len()));
+        let total = await_that("all are counted", counted).unwrap()["total"].take();
+        [total["prompt_tokens"].as_u64().unwrap(), tokens(&total["sources"], |name| name != "computed")]
+    };
+    let expected = [0, 1].map(|at| counts.iter().map(|count| count[at]).sum::<u64>());
+    assert_eq!(totals(&cluster), expected);
+    cluster.kill_and_wait("router-1").unwrap();
+    cluster.start_again("router-1").unwrap();
+    assert_eq!(totals(&cluster), expected);
+}
+
+/// The total of the application `app`, once it has so many requests.
 fn total(cluster: &Cluster, requests: usize) -> Value {
-    let counted = || Ok(Some(cluster.operator(&["report"])?["total"].take()).filter(|it| it["requests"] == requests));
+    let counted = || {
+        Ok(Some(cluster.operator(&["report", "--application=app"])?["total"].take())
+            .filter(|it| it["requests"] == requests))
+    };
     await_that("all are counted", counted).unwrap()
 }
 
