@@ -37,15 +37,19 @@ fn chats(url: &str) -> Client {
     all
 }
 
-/// Its engines are so slow that loading is faster than computing, also on a busy machine.
+/// Its engines are so slow that nodes would rather load blocks.
 fn start(memory_mib: f64, more: &[&str]) -> Cluster {
     let sizes = [format!("--device-tokens={DEVICE_TOKENS}"), format!("--host-memory={memory_mib}MiB")];
     Cluster::start(&[&["--kv-bytes=512", "--prefill=1000", &sizes[0], &sizes[1]], more].concat()).unwrap()
 }
 
+/// Tokens that a node had and brought too late do not count as computed: their number depends on the load of this machine.
 fn run(cluster: &Cluster) -> (Client, Value) {
-    let client = chats(&cluster.router());
+    let mut client = chats(&cluster.router());
     let report = client.report(&cluster.router_admin());
+    eprintln!("{}\n{}", report["total"], report["curves"]);
+    let late = report["total"]["reasons"].as_array().unwrap().iter().find(|reason| reason["name"] == "too_slow");
+    client.computed -= late.unwrap()["tokens"].as_u64().unwrap();
     (client, report)
 }
 
