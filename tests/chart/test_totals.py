@@ -16,11 +16,12 @@ def counts(role, loaded, computed, saved, **labels):
 
 
 NODES = counts("node", 800, 200, 8)
+# Routers count half of the loads as saved: routing alone would have had the rest.
 CASES = {
     "nodes alone": (NODES, 800, 8),
     "a router alone": (counts("router", 100, 900, 1, application="chat"), 100, 1),
     "one routed request": ([*NODES, *counts("router", 0, 1, 0, application="chat")], 800, 8),
-    "half are routed, and routing alone had half of their hits": ([*NODES, *counts("router", 400, 100, 2, application="chat")], 800, 6),
+    "half are routed": ([*NODES, *counts("router", 400, 100, 2, application="chat")], 800, 6),
     "all are routed": ([*NODES, *counts("router", 800, 200, 4, application="chat")], 800, 4),
 }
 
@@ -30,7 +31,8 @@ CASES = {
 def test_hits_and_savings(case, tmp_path):
     given, hits, saved = CASES[case]
     panels = json.loads((CHART / "files/dashboards/overview.json").read_text())["panels"]
-    queries = {panel["title"]: panel["targets"][0]["expr"].replace("$namespace", ".*").replace("$__rate_interval", "5m") for panel in panels}
+    queries = {panel["title"]: panel["targets"][0]["expr"] for panel in panels}
+    queries = {title: query.replace("$namespace", ".*").replace("$__rate_interval", "5m") for title, query in queries.items()}
     checks = [
         {"expr": f"round({queries[title]})", "eval_time": "10m", "exp_samples": [{"labels": "{}", "value": value}]}
         for title, value in (("Prompt tokens served from caches", hits), ("GPU time saved", saved))
