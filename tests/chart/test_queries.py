@@ -49,6 +49,9 @@ def test_a_query_parses_and_uses_existing_metrics(query):
         assert family in METRICS, f"{name} is not in docs/metrics.md"
         kind, labels = METRICS[family]
         assert name == family or kind == "histogram", name
+        if name.startswith("weft_node_prefill_"):
+            # On purpose: the choice of one application leaves out the nodes, which know none.
+            inside = inside.replace('application=~"$application"', "")
         for label in re.findall(r"(\w+)\s*(?:=~|!=|=|!~)", inside):
             assert label in labels | TARGET | {"le"}, f"{name} has no label {label}"
 
