@@ -56,9 +56,8 @@ use crate::raft::{Entry, LogId, StorageError, Types, Vote};
 use crate::runtime::blocking;
 use crate::volume::Volume;
 
-/// Maximum size of the entries sent to a follower in one message, unless a single entry is larger. A follower can
-/// receive, write and sync this much well within one heartbeat interval, which is how long openraft waits for its
-/// answer.
+/// Maximum size of the entries sent to a follower in one message, unless a single entry is larger. A follower usually
+/// receives, writes and syncs this much within one heartbeat interval; `raft::append` gives a slow one more time.
 pub(crate) const REPLICATION_BYTES_MAX: usize = 2 << 20;
 
 /// Capacity of the writer's queue. It is never full, since openraft has only one request outstanding.

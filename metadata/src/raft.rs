@@ -3,6 +3,7 @@
 //!
 //! openraft's types are private to this crate: clients use `weft-metadata-proto`.
 
+mod append;
 mod early_election;
 #[cfg(test)]
 mod golden_test;

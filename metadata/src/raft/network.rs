@@ -10,7 +10,7 @@ use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{OptionalSend, Snapshot};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -19,8 +19,9 @@ use weft_transport::{CallError, Fabric, Target};
 use weft_types::rpc::Method;
 use weft_types::{Name, Role};
 
+use super::append::{self, AppendResult, Delivery};
 use super::outgoing::{self, Sending};
-use super::wire::{self, AppendMessage, VoteMessage};
+use super::wire::{self, VoteMessage};
 use super::{DiskId, MemberNode, RaftGroupId, Types};
 use crate::configured_members::ConfiguredMembers;
 use crate::group_binding::GroupBinding;
@@ -75,6 +76,7 @@ pub(crate) struct Peer {
     /// State of sending snapshots to the peer. openraft uses the same client for them as long as this member leads and
     /// the membership does not change.
     pub(super) sending: Sending,
+    pub(super) delivery: Delivery,
 }
 
 /// Whether a peer can be reached, and at which address. Shared by all clients of the peer, since openraft creates a new
@@ -137,6 +139,7 @@ impl RaftNetworkFactory<Types> for Network {
             other: configured,
             reachability,
             sending: Sending::default(),
+            delivery: Delivery::default(),
         }
     }
 }
@@ -150,12 +153,12 @@ impl Peer {
     /// Calls the peer at the address where it answered last. If it does not answer, the next call goes to its other
     /// address. Its certificate proves its identity at either one.
     pub(super) async fn call<M: Method>(
-        &mut self,
+        &self,
         request: &M::Request,
         option: &RPCOption,
     ) -> Result<M::Response, CallError> {
         let elsewhere = self.reachability.elsewhere.load(Ordering::Relaxed);
-        let target = self.other.as_ref().filter(|_| elsewhere).unwrap_or(&self.target);
+        let target = self.target(elsewhere);
         // Without another address, the attempt must not switch, so it counts as answered.
         let mut call = CallAttempt { reachability: &self.reachability, elsewhere, answered: self.other.is_none() };
         let answer = self.fabric.call::<M>(target, request, option.hard_ttl()).await;
@@ -167,8 +170,23 @@ impl Peer {
         answer
     }
 
-    async fn ask<M: Method, E: std::error::Error>(
-        &mut self,
+    /// A call that can run beside others, at the address where the peer answered last. Its failure is no outage.
+    pub(super) fn call_detached<M: Method>(
+        &self,
+        request: M::Request,
+        within: Duration,
+    ) -> impl Future<Output = Result<M::Response, CallError>> + use<M> {
+        let fabric = self.fabric.clone();
+        let target = self.target(self.reachability.elsewhere.load(Ordering::Relaxed)).clone();
+        async move { fabric.call::<M>(&target, &request, within).await }
+    }
+
+    fn target(&self, elsewhere: bool) -> &Target {
+        self.other.as_ref().filter(|_| elsewhere).unwrap_or(&self.target)
+    }
+
+    pub(super) async fn ask<M: Method, E: std::error::Error>(
+        &self,
         request: &M::Request,
         kind: RPCTypes,
         option: &RPCOption,
@@ -215,13 +233,8 @@ impl Reachability {
 }
 
 impl RaftNetwork<Types> for Peer {
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<Types>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, MemberNode, RaftError<u64>>> {
-        let message = AppendMessage { to: self.disk, group: self.group(), request };
-        self.ask::<wire::AppendEntries, _>(&message, RPCTypes::AppendEntries, &option).await.map(Into::into)
+    async fn append_entries(&mut self, request: AppendEntriesRequest<Types>, option: RPCOption) -> AppendResult {
+        append::send(self, request, &option).await
     }
 
     async fn vote(

@@ -173,7 +173,11 @@ impl Cluster {
 
     /// Starts a member on its own runtime.
     pub(crate) async fn run(&mut self, member: u64) {
-        let config = self.config(member);
+        self.run_with(self.config(member)).await;
+    }
+
+    pub(crate) async fn run_with(&mut self, config: Config) {
+        let member = config.member.get();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let telemetry = Telemetry::for_tests();
         let for_member = telemetry.clone();

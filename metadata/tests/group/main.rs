@@ -14,4 +14,5 @@ mod log_bytes;
 mod members;
 mod new_group;
 mod reports;
+mod slow_link;
 mod watch;
