@@ -156,7 +156,9 @@ class RoutedEngines:
         await_that("it is evicted", lambda: self.ask(node, text(), max_tokens=1) and not self.held(prompt, f"node-{node}/host"))
 
     def assert_predicted(self, answer: Answer) -> None:
-        self.assertAlmostEqual(answer.explained["predicted"]["hit_tokens"], answer.cached, delta=self.block, msg=answer.explained)
+        """The router has seen the hit. It may expect a tiny model to compute it sooner, but `load_deadline` forces the load."""
+        seen = max(answer.explained["attempts"][0]["picked"]["overlap"].values())
+        self.assertAlmostEqual(seen, answer.cached, delta=self.block, msg=answer.explained)
 
     def assert_loads(self, node: int, prompt: str, first: Answer) -> Answer:
         self.forget(node)

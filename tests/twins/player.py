@@ -3,6 +3,7 @@
 The engine steps only while it has requests, as in a trainer's process. Nothing here knows of weft, or waits for it.
 """
 
+import random
 import time
 from collections import Counter
 from dataclasses import dataclass, field
@@ -143,3 +144,16 @@ class Player:
             if len(response.tokens) == self._open[key]:
                 del self._open[key]
         return bool(tokens)
+
+
+class LatePlayer(Player):
+    """Some requests of a burst arrive a step after the one before, as if they had waited for a lookup."""
+
+    def __init__(self, engine, seed: int) -> None:
+        super().__init__(engine)
+        self._chance = random.Random(seed)
+
+    def add(self, requests: list[Request]) -> None:
+        for request in requests:
+            super().add([request])
+            self.run(self._chance.choice((0, 0, 1)))
