@@ -15,7 +15,7 @@ import up
 sys.path.append(str(up.ROOT / "tests/upgrade"))
 import releases
 
-TESTS = ("readme", "stock_pods", "upgrade", "alone", "rolling", "rollback", "drain")
+TESTS = ("readme", "pools", "rendered", "stock_pods", "upgrade", "alone", "rolling", "rollback", "drain")
 
 
 def main() -> None:

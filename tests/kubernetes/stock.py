@@ -70,7 +70,7 @@ def settled(where: str, app: str, count: int = 1) -> list[dict]:
 
     def are_ready() -> bool:
         statuses = [pod["status"].get("containerStatuses", [{}])[0] for pod in pods_of(where, app)]
-        assert all(status.get("restartCount", 0) < 2 for status in statuses), f"{app} in {where} keeps failing"
+        assert all(status.get("restartCount", 0) < 3 for status in statuses), f"{app} in {where} keeps failing"
         return [status.get("ready") for status in statuses] == [True] * count
 
     await_that(f"{count} pods of {app} in {where} are ready", are_ready, STARTS_WITHIN)

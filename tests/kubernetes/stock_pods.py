@@ -16,6 +16,7 @@ SGLANG = (
     "--skip-server-warmup --enable-cache-report"
 )
 ON_CPU = "--hicache-ratio=2 --hicache-io-backend=direct --hicache-mem-layout=layer_first"
+LATE_WEIGHTS = 'echo >>/dev/shm/starts; [ `wc -l </dev/shm/starts` -gt 2 ] || rm /model/*.safetensors; exec "$@"'
 LAUNCHER = """import runpy, cpu_hicache
 if __name__ == "__main__":
     runpy.run_module("sglang.launch_server", run_name="__main__")
@@ -75,11 +76,13 @@ def sglang(name: str, host: str, labels: dict, command: str) -> dict:
 
 
 def sglang_by_webhook_and_by_command() -> None:
-    """SGLang's copies between device and host are those of `make engines`."""
+    """SGLang's copies between device and host are those of `make engines`. One pod gets its weights only for its third start."""
     substitute = ROOT / "tests/engines/cpu_hicache.py"
     kubectl("create", "configmap", "scripts", "-n", "b", f"--from-file={substitute}", f"--from-literal=launch.py={LAUNCHER}")
     command = f"python3 /scripts/launch.py {ON_CPU}"
-    apply(sglang("labelled", SECOND, LABEL, command), "b")
+    late = sglang("labelled", SECOND, LABEL, command)
+    late["spec"]["template"]["spec"]["containers"][0]["command"][:0] = ["sh", "-c", LATE_WEIGHTS, "sh"]
+    apply(late, "b")
     manifest = json.dumps(sglang("in-git", THIRD, {}, command))
     kubectl(
         "apply",
@@ -89,7 +92,9 @@ def sglang_by_webhook_and_by_command() -> None:
         "-",
         input=run(f"{os.environ['BUILT']}/weft", "inject", f"--image={images.WEFT}", input=manifest),
     )
-    stock.shares(*settled("b", "labelled"), *settled("b", "in-git"), seed=3)
+    (labelled,) = settled("b", "labelled")
+    assert labelled["status"]["containerStatuses"][0]["restartCount"] == 2
+    stock.shares(labelled, *settled("b", "in-git"), seed=3)
     kubectl("delete", "deployments", "--all", "-n", "b")
 
 

@@ -126,13 +126,20 @@ impl ServerTls {
 
     /// TLS with a self-signed certificate, for gateways, which do not check it.
     pub fn self_signed() -> Self {
-        let made = rcgen::generate_simple_self_signed(["weft".to_owned()]).expect("a key signs a name");
+        Self::self_signed_for("weft").expect("a key signs a name").0
+    }
+
+    /// TLS with a new self-signed certificate for a host, and that certificate as PEM. `None`: the name is invalid.
+    pub fn self_signed_for(host: &str) -> Option<(Self, String)> {
+        let made = rcgen::generate_simple_self_signed([host.to_owned()]).ok()?;
+        let pem = made.cert.pem();
         let chain = vec![made.cert.into()];
         let key = made.signing_key.into();
         let config = server_builder(None).with_single_cert(chain, key);
         let config = Arc::new(config.expect("the key is the certificate's"));
         let now = ArcSwap::new(Arc::clone(&config));
-        Self(Renewed { files: Vec::new(), shown: None, read: Box::new(move || Ok(Arc::clone(&config))), now })
+        let read = Box::new(move || Ok(Arc::clone(&config)));
+        Some((Self(Renewed { files: Vec::new(), shown: None, read, now }), pem))
     }
 
     /// Does the TLS handshake with a client.

@@ -52,6 +52,11 @@ impl ApiServer {
         Ok(self.call(Method::POST, path, object.to_string(), StatusCode::CONFLICT).await?.is_some())
     }
 
+    /// Replaces the object at a path, unless that has changed since it was read.
+    pub(crate) async fn replace(&self, path: &str, object: &Value) -> anyhow::Result<()> {
+        self.call(Method::PUT, path, object.to_string(), StatusCode::CONFLICT).await.map(drop)
+    }
+
     /// What `pick` makes of each pod with these labels, in the namespace of this one.
     pub async fn pods<T>(&self, selector: &str, pick: impl Fn(&Value) -> T) -> anyhow::Result<Vec<T>> {
         self.pods_in(&self.namespace()?, selector, pick).await

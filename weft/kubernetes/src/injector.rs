@@ -1,6 +1,7 @@
 //! `weft injector`: the server of the admission webhook. It keeps nothing, so any number may run. While none does, pods start
 //! without weft.
 
+mod ca_bundle;
 mod review;
 
 use std::convert::Infallible;
@@ -10,6 +11,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response, StatusCode};
@@ -31,6 +33,7 @@ use weft_service::run::{RoleArgs, run};
 use weft_service::shutdown;
 
 use self::review::Reviewer;
+use crate::api::ApiServer;
 
 /// Reviews at a time, each on a connection of its own. Further ones wait in the socket's backlog.
 const CONNECTIONS_MAX: usize = 64;
@@ -48,22 +51,46 @@ pub struct InjectorArgs {
     /// Address for health probes and metrics.
     #[arg(long, default_value = "127.0.0.1:7431")]
     admin: SocketAddr,
-    /// Folder with the certificate for the API server, in `tls.crt` and `tls.key`. Changes take effect within seconds.
-    #[arg(long, value_name = "FOLDER")]
-    tls: PathBuf,
+    #[command(flatten)]
+    certificate: CertificateArgs,
     #[command(flatten)]
     reviewer: Reviewer,
     #[command(flatten)]
     role: RoleArgs,
 }
 
+/// Where the certificate for the API server comes from.
+#[derive(Debug, clap::Args)]
+struct CertificateArgs {
+    /// Folder with the certificate for the API server, in `tls.crt` and `tls.key`. Changes take effect within seconds.
+    #[arg(long, value_name = "FOLDER", required_unless_present = "webhook", conflicts_with = "webhook")]
+    tls: Option<PathBuf>,
+    /// Instead of --tls: makes a certificate, and adds it to the webhook configuration of this name.
+    #[arg(long, value_name = "NAME", requires = "host")]
+    webhook: Option<String>,
+    /// Name for which that certificate is made: SERVICE.NAMESPACE.svc.
+    #[arg(long, value_name = "NAME", requires = "webhook")]
+    host: Option<String>,
+}
+
+impl CertificateArgs {
+    async fn open(self, api: &ApiServer) -> anyhow::Result<Arc<ServerTls>> {
+        let Some(folder) = self.tls else {
+            let (webhook, host) = self.webhook.zip(self.host).context("expected --tls, or --webhook and --host")?;
+            return ca_bundle::join(api.clone(), &webhook, &host).await.map(Arc::new);
+        };
+        let files = TlsConfig { cert: folder.join("tls.crt"), key: folder.join("tls.key"), client_ca: None };
+        let tls = Arc::new(ServerTls::new(files)?);
+        tokio::spawn(Arc::clone(&tls).follow(Arc::default()));
+        Ok(tls)
+    }
+}
+
 /// Serves until a signal comes. Its only settings are those of the log.
 pub async fn serve(args: InjectorArgs) -> ExitCode {
-    let InjectorArgs { listen, admin, tls, reviewer, role } = args;
+    let InjectorArgs { listen, admin, certificate, reviewer, role } = args;
     run("injector", &role, async |_: IgnoredAny, telemetry| {
-        let files = TlsConfig { cert: tls.join("tls.crt"), key: tls.join("tls.key"), client_ca: None };
-        let tls = Arc::new(ServerTls::new(files).map_err(Stopped::unavailable)?);
-        tokio::spawn(Arc::clone(&tls).follow(Arc::default()));
+        let tls = certificate.open(&reviewer.api).await.map_err(Stopped::unavailable)?;
         let listener = TcpListener::bind(listen).await;
         let listener = listener.map_err(|error| Stopped::unavailable(format!("cannot listen on {listen}: {error}")))?;
         let hooks = Hooks { ready: Arc::new(|| Ok(())), state: Arc::new(|| json!({"role": "injector"})) };

@@ -20,6 +20,9 @@ metadata:
 rules:
   # To say why a pod starts without weft, also in a namespace that is not allowed.
   - {apiGroups: [""], resources: [events], verbs: [create]}
+  {{- if include "weft.injectorsSign" . }}
+  - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [{{ include "weft.globalName" . }}], verbs: [get, update]}
+  {{- end }}
   {{- range .Values.engines.namespaces }}
   - {apiGroups: [""], resources: [persistentvolumes], resourceNames: [{{ include "weft.globalName" $ }}.{{ . }}], verbs: [get]}
   {{- end }}

@@ -2,6 +2,7 @@
 {{- if and .Values.engines.namespaces .Values.injector.enabled }}
 {{- $component := dict "root" . "component" "injector" }}
 {{- $name := printf "%s-injector" (include "weft.fullname" .) }}
+{{- $signs := include "weft.injectorsSign" . }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -52,7 +53,12 @@ spec:
             # The firewall of a private GKE cluster lets the API server reach only this port and 443.
             - "--listen={{ include "weft.any" . }}:10250"
             - "--admin={{ include "weft.any" . }}:7431"
+            {{- if $signs }}
+            - --webhook={{ include "weft.globalName" . }}
+            - --host={{ $name }}.{{ .Release.Namespace }}.svc
+            {{- else }}
             - --tls=/tls
+            {{- end }}
             - --image={{ include "weft.image" . }}
             - --claim={{ include "weft.fullname" . }}-socket
             - --drain-seconds={{ .Values.engines.drainSeconds | int64 }}
@@ -77,11 +83,13 @@ spec:
           resources:
             requests: {cpu: 10m, memory: 32Mi}
             limits: {memory: 512Mi}
+      {{- if not $signs }}
           volumeMounts:
             - {name: tls, mountPath: /tls, readOnly: true}
       volumes:
         - name: tls
           secret: {secretName: {{ $name }}, defaultMode: 0440}
+      {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -5,7 +5,7 @@
 {{- $host := printf "%s.%s.svc" $name .Release.Namespace }}
 {{- $byManager := eq .Values.tls.mode "certManager" }}
 {{- $files := dict }}
-# The certificate is only for the API server, and has nothing to do with the cluster's CA.
+{{- /* The certificate is only for the API server, and has nothing to do with the cluster's CA. */}}
 {{- if $byManager }}
 apiVersion: cert-manager.io/v1
 kind: Issuer
@@ -28,7 +28,7 @@ spec:
   subject: {organizations: [weft]}
   duration: {{ .Values.tls.certManager.duration }}
   issuerRef: {name: {{ $name }}}
-{{- else }}
+{{- else if not (include "weft.injectorsSign" .) }}
 {{- $files = (lookup "v1" "Secret" .Release.Namespace $name).data }}
 {{- if not $files }}
 {{- $made := genSelfSignedCert "weft-injector" nil (list $host) 3650 }}

@@ -26,7 +26,7 @@ pub(super) struct Reviewer {
     #[command(flatten)]
     injection: Injection,
     #[command(flatten)]
-    api: ApiServer,
+    pub(super) api: ApiServer,
 }
 
 impl Reviewer {
