@@ -152,7 +152,7 @@ impl Judgement {
             if agreeing.len() < QUORUM {
                 continue;
             }
-            let (blamed, reason) = match against.len() < QUORUM {
+            let (blamed, reason) = match against.len() < agreeing.len() {
                 true => (accusers.clone(), format!("it computes other KV than {}, which agree", listed(&agreeing))),
                 false => {
                     let reason = format!("{} compute other KV than {}", listed(&against), listed(&agreeing));

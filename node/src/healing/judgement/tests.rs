@@ -101,6 +101,14 @@ fn a_restart_makes_no_second_witness() {
 }
 
 #[test]
+fn a_replaced_pod_does_not_outvote_a_majority() {
+    let mut trial = Trial::default();
+    trial.mismatch("f", 1, "a").matches("b", 1).matches("c", 1).mismatch("g", 1, "a");
+    assert_eq!(trial.faults(), ["f apart", "g apart"]);
+    assert_eq!(trial.told("d")[0], [0; 0]);
+}
+
+#[test]
 fn an_unknown_writer_has_no_vote_until_it_checks() {
     let mut trial = Trial::default();
     assert!(trial.mismatch("a", 1, "").matches("f", 1).faults().is_empty());
