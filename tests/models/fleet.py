@@ -56,7 +56,8 @@ class Fleet(unittest.TestCase):
 
     def start(self, model="llama", how=connector, node=1, weft=None, **settings) -> Engine:
         """Start an engine, without waiting for it. ``weft``: settings of the connector."""
-        name = f"real-{next(NUMBERS)}"
+        # Of equal groups, `weft doctor` takes the first by name for the usual one.
+        name = f"real-{next(NUMBERS):04}"
         ours = self.cluster.engine(node, name) | {"model": self.name, "deadline": 30.0, "load_deadline": 30.0}
         ours = {key: value for key, value in (ours | (weft or {})).items() if value is not None}
         kind = Replica if "variables" in settings else Engine

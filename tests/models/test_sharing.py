@@ -1,13 +1,14 @@
 """Equal engines share blocks, however their settings are spelt, and wherever they run."""
 
 import json
+import os
 import re
 from unittest import mock
 
 from processes import connector, tier
 
 from fleet import Fleet, ids
-from forked import scheduler
+from forked import generate, scheduler
 
 # isort: split
 
@@ -81,6 +82,16 @@ class Sharing(Fleet):
         self.await_shown("doctor", "attention_backends")
         self.assertNotEqual(*(self.cache_id(engine) for engine in (one, two)))
 
+    def test_a_batch_invariant_engine_shares_only_with_those_that_round_alike(self):
+        def invariant(**settings):
+            return self.engine(prepare=lambda: os.environ.update(VLLM_BATCH_INVARIANT="1"), **settings)
+
+        # On a CPU such an engine starts, but cannot compute.
+        engines = invariant(), invariant(max_num_seqs=4), invariant(optimization_level=0), self.engine()
+        one, alike, *others = map(self.cache_id, engines)
+        self.assertEqual(one, alike)
+        self.assertNotIn(one, others)
+
     def cache_id(self, engine, node=1) -> float:
         return self.cluster.metric(node, f'weft_node_engine_cache_id{{engine="{engine.name}",model="{self.name}"}}')
 
@@ -96,6 +107,8 @@ class Sharing(Fleet):
         one, verified = self.engine(), self.counter("weft_node_verified_tokens_total")
         one.ask(ids(1))
         two = self.declared_by_doctor(additional_config={"novelty": 1})
+        # Health checks are too short for a hit, and do not count against it.
+        two.call(generate, [ids("ping", 4)] * 70, tokens=1)
         self.assertEqual(two.ask(ids(1)), one.ask(ids(1)))
         self.assertGreater(verified(), 0)
         self.assertEqual(self.cache_id(one), self.cache_id(two))

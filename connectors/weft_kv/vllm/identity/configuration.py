@@ -140,6 +140,9 @@ FROM_SETS: Final = """*quant_config.modules_to_not_convert *quant_config.modules
 
 HARMLESS: Final = HarmlessSettings(SINCE_48EE7D3D, FURTHER, unordered=FROM_SETS)
 
+BATCH_INVARIANT: Final = "batch_invariant"
+"""Has the settings that count only with ``VLLM_BATCH_INVARIANT``, whose users rely on the last bit."""
+
 FIXED_ROPE: Final = frozenset({"default", "linear", "llama3", "yarn", "deepseek_yarn", "mrope", "proportional"})
 """Kinds of rotary embedding that do not depend on the context length."""
 
@@ -152,6 +155,7 @@ def settings_of(worker: Worker) -> dict[str, str]:
     if config.speculative_config is not None and config.speculative_config.method == "ngram":
         resolved["speculative_config"] = None
     resolved["runs_remote_code"] = loaded.runs_remote_code(worker) or None
+    resolved[BATCH_INVARIANT] = devices.rounding_of(worker)
     return _described(config, resolved, HARMLESS)
 
 

@@ -66,7 +66,10 @@ class Weights:
         """Checksum of this engine's ranks."""
         self._whole = self._exchange(self._own, "weights")
         is_real = core.config.load_config.load_format != "dummy"
-        self.revision = Revision(self._describe(settings), self._whole, settings, may_inherit=is_real)
+        described = self._describe(settings)
+        # Earlier releases have not kept the blocks of batch-invariant engines apart.
+        is_invariant = any(name.startswith(configuration.BATCH_INVARIANT) for name in described.settings)
+        self.revision = Revision(described, self._whole, settings, may_inherit=is_real and not is_invariant)
         logger.info("weft: identity %s, read in %.2f s", self.revision.digest, time.monotonic() - begun)
 
     @property

@@ -8,6 +8,7 @@ import math
 from typing import Any, Final
 
 import torch
+from vllm import envs
 from vllm.platforms import current_platform
 from vllm.v1.kv_cache_interface import AttentionSpec
 
@@ -33,6 +34,22 @@ def settings_of(worker: Any) -> dict[str, object]:
     capability = current_platform.get_device_capability()
     kind = current_platform.device_name, capability and capability.as_version_str(), current_platform.fp8_dtype()
     return {"attention_backends": backends, "device": " ".join(str(part) for part in kind if part)}
+
+
+def rounding_of(worker: Any) -> dict[str, object] | None:
+    """Return what chooses the kernels of a batch-invariant engine; ``None`` for any other engine."""
+    if not envs.VLLM_BATCH_INVARIANT:
+        return None
+    config = worker.vllm_config
+    return {
+        "device": current_platform.get_device_name(),
+        "torch": torch.__version__,
+        "optimization_level": config.optimization_level,
+        "compilation": {name: getattr(config.compilation_config, name) for name in ("mode", "backend", "pass_config")},
+        "custom_ops": sorted(config.compilation_config.custom_ops),
+        "kernels": config.kernel_config,
+        "attention": config.attention_config,
+    }
 
 
 def platform_name() -> str:

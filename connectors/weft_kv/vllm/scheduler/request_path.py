@@ -69,7 +69,7 @@ class RequestPath:
         if prefix is not None and not tracked.is_counted:
             tracked.is_counted = True
             self.checks.sample(self.origins.verifier, prefix, tracked.local_tokens, tokens)
-            if not tokens:
+            if not tokens and prefix.lacking(tracked.local_tokens):
                 self.origins.verifier.count_request()
         self._admit(tracked)
 
