@@ -97,6 +97,10 @@ class Verdicts:
     def record_wrong(self, block: bytes, mismatch: str) -> None:
         """The engine has computed something else."""
         self._client.report_check(block, mismatch)
+        self.avoid(block)
+
+    def avoid(self, block: bytes) -> None:
+        """Give a block a detour in this engine."""
         with self._lock:
             self._found[block[:NAME_BYTES]] = None
             if len(self._found) > FOUND_MAX:

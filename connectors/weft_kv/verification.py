@@ -1,8 +1,11 @@
 """Decides which blocks an engine computes although they are stored, to compare both, and what follows from the result.
 
 Some blocks have to be checked before they are used: those that other engines have put in question, and every hit for a while
-after a mismatch. Of the others, the engine checks a sample: every loaded token earns ``verify_share`` of a token for that. One
-block of a prefix that many requests depend on need not be earned; the loads after it pay it back.
+after a mismatch. Of the others, the engine checks a sample: every loaded token earns ``verify_share`` of a token for that. Single
+blocks of a prefix that many requests depend on need not be earned; the loads after them pay them back.
+
+A block also deviates if its writer, or this engine, has rightly continued a wrong prefix. So where the engine can, it *traces* a
+mismatch before it reports one: it computes the prompt from its beginning, which finds the first wrong block.
 """
 
 from __future__ import annotations
@@ -28,6 +31,9 @@ WARY_CHECKS: Final = 16
 
 PASSED_MAX: Final = 4096
 """Maximum number of blocks of which the engine remembers that they have passed meanwhile."""
+
+UNTRACED_MAX: Final = 64
+"""Mismatches that wait for their trace. Beyond that, the oldest is reported as it is."""
 
 UNPROVEN_REQUESTS_MAX: Final = 64
 """Requests after which an engine gives up a declaration, if none of them has had a hit to check it by."""
@@ -89,6 +95,8 @@ class Verifier:
         self._unproven_requests = 0
         self._wary_checks = 0
         self._passed: OrderedDict[bytes, None] = OrderedDict()
+        self._untraced: dict[bytes, str] = {}
+        """What has deviated, by block."""
 
     @property
     def may_load(self) -> bool:
@@ -103,7 +111,7 @@ class Verifier:
     @property
     def is_wary(self) -> bool:
         """Whether some hits are not used before they are checked."""
-        return self.is_unproven or self._wary_checks > 0 or self.verdicts.has_questions
+        return self.is_unproven or self._wary_checks > 0 or bool(self._untraced) or self.verdicts.has_questions
 
     def suspects(self, hashes: Sequence[bytes], loaded: range) -> list[int]:
         """Return the positions of the blocks to check before these are used, in order. ``loaded``: what comes from the node."""
@@ -111,6 +119,15 @@ class Verifier:
         if loaded and (self.is_unproven or self._wary_checks):
             unchecked += [at for at in (loaded[0], loaded[-1]) if hashes[at] not in self._passed]
         return sorted({*self.verdicts.disputed(hashes), *unchecked})
+
+    def first_untraced(self, hashes: Sequence[bytes]) -> int | None:
+        """Return the position of the first of these blocks that has deviated, and waits for its trace."""
+        return next((at for at, block in enumerate(hashes) if block in self._untraced), None) if self._untraced else None
+
+    def end_trace(self, block: bytes) -> None:
+        """Report a block that has deviated, since those before it cannot be compared."""
+        if mismatch := self._untraced.pop(block, None):
+            self._report(block, mismatch)
 
     def due(self, blocks: int, *, is_popular: bool = False) -> int:
         """Return how many of some blocks are to be sampled now. Changes nothing."""
@@ -138,8 +155,8 @@ class Verifier:
         if self._unproven_requests >= UNPROVEN_REQUESTS_MAX and self.is_unproven:
             self._give_up(f"{UNPROVEN_REQUESTS_MAX} requests have found no block to check it by")
 
-    def record(self, hashes: Sequence[bytes], comparison: Comparison) -> None:
-        """Record the comparison of the leading ones of these blocks."""
+    def record(self, hashes: Sequence[bytes], comparison: Comparison, *, is_traceable: bool = False) -> None:
+        """Record the comparison of the leading ones of these blocks. ``is_traceable``: those before them can still be checked."""
         right, is_mismatch = hashes[: comparison.right_blocks], comparison.is_mismatch
         self._client.count_comparison((len(right) + is_mismatch) * self._block_tokens, is_match=not is_mismatch)
         deviates = f"stored KV deviates by {comparison.deviation:.2f} from what this engine computes"
@@ -156,9 +173,25 @@ class Verifier:
                 self._passed.popitem(last=False)
         for block in right:
             self.verdicts.record_right(block)
-        if is_mismatch:
-            self._logger.error("weft: %s: it replaces that block, and those after it", mismatch)
-            self.verdicts.record_wrong(hashes[len(right)], mismatch)
+        if not is_traceable:
+            self._conclude(hashes, len(right), mismatch if is_mismatch else None)
+        elif is_mismatch:
+            self._untraced[hashes[len(right)]] = mismatch
+            if len(self._untraced) > UNTRACED_MAX:
+                self.end_trace(next(iter(self._untraced)))
+
+    def _conclude(self, hashes: Sequence[bytes], right_blocks: int, mismatch: str | None) -> None:
+        """Act on a comparison that no trace will follow. It ends the traces of the blocks that it has reached."""
+        traced = [block for block in (hashes if mismatch else hashes[:right_blocks]) if self._untraced.pop(block, None)]
+        if mismatch:
+            self._report(hashes[right_blocks], mismatch)
+        elif traced:
+            self._logger.error("weft: a stored prompt is right, but the copy on this engine's device is not: it computes it anew")
+            self.verdicts.avoid(hashes[0])
+
+    def _report(self, block: bytes, mismatch: str) -> None:
+        self._logger.error("weft: %s: it replaces that block, and those after it", mismatch)
+        self.verdicts.record_wrong(block, mismatch)
 
     def _give_up(self, reason: str) -> None:
         if not self.has_given_up:

@@ -3,7 +3,7 @@
 from processes import await_that, connector, tier
 
 from fleet import Fleet, ids
-from forked import generate
+from forked import generate, greedy, settle
 
 SYSTEM = ids("system", 320)
 CHATS = [SYSTEM + ids(number, 20) for number in range(4)]
@@ -24,6 +24,26 @@ def unsalted_and_right(engine, prompts):
     return sum(one.tokens != other.tokens for one, other in zip(responses, right, strict=True)), min(
         one.cached for one in responses
     )
+
+
+def compute_unsalted(llm, prompt) -> None:
+    """A request for the prompt's logprobs uses no cache."""
+    parameters = greedy(1)
+    parameters.prompt_logprobs, parameters.skip_reading_prefix_cache = 0, True
+    llm.generate({"prompt_token_ids": prompt}, parameters, use_tqdm=False)
+    settle(llm)
+
+
+def steadily(llm, prompts, clients: int = 8) -> list[list[int]]:
+    """Each client sends its next prompt when it has a response. Nobody waits for weft."""
+    engine, responses = llm.llm_engine, {}
+    for sent in range(len(prompts) + clients):
+        while len(responses) <= sent - clients:
+            responses |= {int(one.request_id): list(one.outputs[0].token_ids) for one in engine.step() if one.finished}
+        if sent < len(prompts):
+            engine.add_request(str(sent), {"prompt_token_ids": prompts[sent]}, greedy(4))
+    settle(llm)
+    return [responses[number] for number in range(len(prompts))]
 
 
 class Healing(Fleet):
@@ -74,6 +94,45 @@ class Healing(Fleet):
     def test_with_the_tier(self):
         """It is asked once for a whole batch."""
         self.check_fleet("llama", tier, 36, forgets=True)
+
+    def wrong_under_load(self, engine, prefix, count: int = 96) -> int:
+        """Returns after how many requests all responses are right."""
+        questions = [prefix + ids(number, 12) for number in range(8)]
+        right = [one.tokens for one in engine.call(generate, questions, salt=engine.name, tokens=4)]
+        responses = engine.call(steadily, questions * (count // 8))
+        return max((at + 1 for at, tokens in enumerate(responses) if tokens != right[at % 8]), default=0)
+
+    def test_under_steady_load_wherever_the_wrong_part_is(self):
+        for wrong, bound in enumerate((24, 40, 32)):
+            with self.subTest(wrong_third=wrong):
+                self.setUp()
+                faulty, first, second = self.three("llama_deep")
+                faulty.call(damage, -2.0)
+                writer, prefix = self.engine("llama_deep"), []
+                for third in range(3):
+                    prefix += ids(f"part {third}", 192)
+                    (faulty if third == wrong else writer).ask([*prefix, 7])
+                until = self.wrong_under_load(first, prefix)
+                print(f"\n  third {wrong + 1} is wrong: all responses are right after {until} requests", flush=True)
+                self.assertIn(until, range(1, bound + 1))
+                self.await_shown("doctor", "no further engine has said yet who is right")
+                self.assertEqual(self.wrong_under_load(second, prefix, 16), 0)
+                self.await_shown("doctor", f"{faulty.name} is at fault")
+            self.doCleanups()
+
+    def test_an_engine_that_has_continued_a_wrong_prefix_is_not_blamed(self):
+        faulty, *judges = (self.engine("llama_deep", weft=DEFAULT) for _ in range(3))
+        honest, prefix = self.engine("llama_deep"), SYSTEM + ids("document", 256)
+        faulty.call(damage, -2.0)
+        # The judges have the right system prompt only on their devices, as after losing a race to store it.
+        faulty.ask([*SYSTEM, 7])
+        for judge in judges:
+            judge.call(compute_unsalted, [*SYSTEM, 7])
+        honest.ask([*prefix, 7])
+        for engine in (*judges, honest):
+            self.assertLess(self.wrong_under_load(engine, prefix, 48), 40)
+        self.assertNotIn(f"{honest.name} is at fault", self.weft("doctor").stdout)
+        self.await_shown("doctor", f"{faulty.name} is at fault")
 
     def test_a_faulty_verifier_does_not_empty_the_cache(self):
         faulty, first, second = self.three()

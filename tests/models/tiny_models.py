@@ -109,6 +109,12 @@ def llama(folder):
 
 
 @maker
+def llama_deep(folder):
+    """With only two layers, KV that is computed after that of a wrong MLP is still right, as in no real model."""
+    causal(folder, "llama", shape(num_hidden_layers=4))
+
+
+@maker
 def llama_retrained(folder):
     torch.manual_seed(1)
     llama(folder)

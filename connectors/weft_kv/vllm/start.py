@@ -64,7 +64,7 @@ def engine(core: Core, config: VllmConfig, cache_manager: object, settings: Sett
     saves = Saves(origins, plan, cache, held, backed)
 
     probes, verifier = Probes(queue), origins.verifier
-    checks = ProbeChecks(probes, plan.block_tokens) if is_tested else InlineChecks(verifier, is_divisible=plan.is_divisible)
+    checks = ProbeChecks(probes, plan) if is_tested else InlineChecks(verifier, is_divisible=plan.is_divisible)
     hidden = ProbePath(probes, origins, hits, saves, plan.block_tokens)
 
     events = TierEvents.of(core, cache, plan, origins, settings)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from weft_kv._native import Lookup
+from weft_kv.verification import Comparison
 from weft_kv.vllm.identity.origins import Origin, Origins
 from weft_kv.vllm.internals.kv_cache import KvCache
 from weft_kv.vllm.internals.objects import State
@@ -93,28 +94,25 @@ class Saves:
         complete = progress.withheld[: max(0, end - progress.withheld.start)]
         if due := complete[progress.compared_blocks :]:
             progress.compared_blocks = len(complete)
-            self.compare(prefix, due)
+            # That of the weights which have computed the blocks.
+            verifier = self._origins.verifier
+            self.compare(prefix, due, lambda hashes, result: verifier.record(hashes, result) if result else None)
 
-    def compare(self, prefix: Prefix, blocks: range, ended: Callable[[bool], None] = lambda _: None) -> None:
-        """Compare computed blocks with the stored ones. ``ended`` is told whether there is a result for all, or a mismatch."""
+    def compare(self, prefix: Prefix, blocks: range, ended: Callable[[list[bytes], Comparison | None], None]) -> None:
+        """Compare computed blocks with the stored ones. ``ended`` gets those that still had pages, and the worst result."""
         paged = PagedPrefix(self._plan, prefix.hashed(blocks.stop), self._cache.tables(prefix.request))
         if not (compared := paged.blocks(blocks)):
-            ended(False)  # noqa: FBT003 - a callback
+            ended([], None)
             return
-        # That of the weights which have computed the blocks.
-        verifier, hashes = self._origins.verifier, compared[0].hashes
+        hashes = compared[0].hashes
 
-        def record(outcomes: list[Outcome]) -> None:
+        def end(outcomes: list[Outcome]) -> None:
             results = [outcome.comparison for outcome in outcomes if outcome.comparison]
             mismatches = [one for one in results if one.is_mismatch]
-            if not mismatches and len(results) < len(outcomes):
-                ended(False)  # noqa: FBT003
-                return
-            result = min(mismatches or results, key=lambda one: (one.right_blocks, -one.deviation))
-            verifier.record(hashes, result)
-            ended(result.is_mismatch or result.right_blocks == len(blocks))
+            is_known = mismatches or len(results) == len(outcomes)
+            ended(hashes, min(mismatches or results, key=lambda one: (one.right_blocks, -one.deviation)) if is_known else None)
 
-        self._held.save(SaveOrder([], prefix.owner, compared=compared), len(hashes) * self._section_bytes[0], record)
+        self._held.save(SaveOrder([], prefix.owner, compared=compared), len(hashes) * self._section_bytes[0], end)
 
     def back_hit(self, prefix: Prefix, progress: Progress, local_tokens: int, origin: Origin) -> None:
         """Back what a request has loaded, and what it has found on the device after that was written back."""

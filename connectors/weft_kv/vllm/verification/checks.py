@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from weft_kv.verification import Verifier
+from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.scheduler.prefix import Prefix
 from weft_kv.vllm.scheduler.tracked import Tracked
 from weft_kv.vllm.verification.probes import Probes
@@ -16,10 +17,10 @@ from weft_kv.withholding import Withholding
 class ProbeChecks:
     """Checks by probes, beside the requests."""
 
-    def __init__(self, probes: Probes, block_tokens: int) -> None:
+    def __init__(self, probes: Probes, plan: Plan) -> None:
         self._probes = probes
-        self._block_tokens = block_tokens
-        self._samples = Samples()
+        self._block_tokens = plan.block_tokens
+        self._samples = Samples(is_divisible=plan.is_divisible)
 
     def end_of_load(self, verifier: Verifier, tracked: Tracked, prefix: Prefix, found: range) -> int | None:
         """Load all that was found, once no block of it is suspect."""
@@ -32,11 +33,14 @@ class ProbeChecks:
             return False
         # Also beyond its hit: if it stored a suspect block anew, that would lead to those that were computed from the old one.
         hashes = prefix.first(prefix.loadable(prefix.request.num_tokens))
+        if (untraced := verifier.first_untraced(hashes)) is not None:
+            self._probes.trace(verifier, prefix, untraced)
+            return True
         suspects = verifier.suspects(hashes, loaded)
         if not suspects:
             return False
         last = suspects[0]
-        # After a mismatch, the wrong stretch may begin earlier.
+        # The end of a load may be rightly computed from a wrong stretch before it.
         first = max(loaded.start, last + 1 - verifier.longest) if last in loaded and last + 1 == loaded.stop else last
         self._probes.start(prefix, range(first, last + 1), partial(_fail, verifier, hashes[last], give_up), is_sample=False)
         return True

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 
+from weft_kv.verification import Comparison, Verifier
 from weft_kv.vllm.identity.origins import Origins
 from weft_kv.vllm.internals import device_hashes
 from weft_kv.vllm.internals.objects import Request, State
 from weft_kv.vllm.scheduler.hits import Hits
+from weft_kv.vllm.scheduler.prefix import Prefix
 from weft_kv.vllm.scheduler.saves import Saves
 from weft_kv.vllm.scheduler.tracked import Tracked
-from weft_kv.vllm.verification.probes import Probes
+from weft_kv.vllm.verification.probes import Probe, Probes
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,12 +80,21 @@ class ProbePath:
         if tracked.prefix.complete(tokens.stop) < probe.blocks.stop:
             return 0
         probe.is_compared = True
-        self.saves.compare(tracked.prefix, probe.blocks, lambda has_result: self.probes.end(probe, has_result=has_result))
+        self.saves.compare(tracked.prefix, probe.blocks, partial(self._compared, probe, tracked.prefix, self.origins.verifier))
         return None
 
     def finished(self, request: Request) -> None:
         """It leaves the engine."""
         self.probes.finished(request)
+
+    def _compared(self, probe: Probe, prefix: Prefix, verifier: Verifier, hashes: list[bytes], result: Comparison | None) -> None:
+        if result is None:
+            self.probes.end(probe, has_result=False)
+            return
+        verifier.record(hashes, result, is_traceable=probe.blocks.start > 0)
+        self.probes.end(probe, has_result=result.is_mismatch or result.right_blocks == len(probe.blocks))
+        if (untraced := verifier.first_untraced(probe.hashes)) is not None:
+            self.probes.trace(verifier, prefix, probe.blocks[untraced])
 
     def _tokens_before(self, end_block: int, tracked: Tracked, local_tokens: int) -> int | None:
         if (prefix := self.hits.begin_turn(tracked, local_tokens)) is None:

@@ -11,8 +11,10 @@ from __future__ import annotations
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
+from weft_kv.verification import Verifier
 from weft_kv.vllm.internals.objects import Request
 from weft_kv.vllm.internals.request_queue import RequestQueue, front_of, is_aborted
 from weft_kv.vllm.scheduler.prefix import Prefix
@@ -65,6 +67,10 @@ class Probes:
         self._open[hashes[-1]] = Probe(request, blocks, hashes, is_sample, failed)
         self._new.append(self._open[hashes[-1]])
         return True
+
+    def trace(self, verifier: Verifier, prefix: Prefix, block: int) -> None:
+        """Have a prompt computed from its beginning up to a block that has deviated, to find the first wrong one."""
+        self.start(prefix, range(block + 1), partial(verifier.end_trace, prefix.hashed(block + 1)[block]), is_sample=False)
 
     def end(self, probe: Probe, *, has_result: bool) -> None:
         """A probe's comparison has ended, or there will be none."""

@@ -1,10 +1,14 @@
-"""Chooses the loaded blocks that are sampled: first those on which the most requests depend, also through the device's cache."""
+"""Chooses the loaded blocks that are sampled: first those on which the most requests depend, also through the device's cache.
+
+Several engines may have written one load, and a fault may come and go. So a much-used load gets *spot checks* all along it.
+"""
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from weft_kv.verification import DEPENDANTS, Verifier
@@ -19,13 +23,14 @@ class _Load:
     checked_blocks: int = 0
     """Leading ones."""
     dependants: int = 0
-    was_sampled: bool = False
+    spot_checks: int = 0
 
 
 class Samples:
     """The loads of one engine, by their first blocks."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_divisible: bool) -> None:
+        self._is_divisible = is_divisible
         self._loads: OrderedDict[bytes, _Load] = OrderedDict()
 
     def _count(self, verifier: Verifier, hit: Sequence[bytes], loaded: range) -> list[_Load]:
@@ -53,14 +58,37 @@ class Samples:
         loads = self._count(verifier, hit, loaded)
         if not loads:
             return
-        load = max(loads, key=lambda one: (_is_popular(one), one.dependants))
+        spots = [(load, blocks) for load in loads if (blocks := self._due_spot(load, len(hit), verifier.longest))]
+        if spots and verifier.due(1, is_popular=True):
+            load, sample = min(spots, key=lambda spot: (spot[0].spot_checks, -spot[0].dependants))
+            if start(sample):
+                verifier.count_sample(len(sample))
+                load.spot_checks += 1
+            return
+        load = max(loads, key=lambda one: one.dependants)
         rest = range(load.blocks.start + load.checked_blocks, min(load.blocks.stop, len(hit)))
-        sample = rest[: verifier.due(len(rest), is_popular=_is_popular(load))]
+        sample = rest[: verifier.due(len(rest))]
         if sample and start(sample):
             verifier.count_sample(len(sample))
             load.checked_blocks += len(sample)
-            load.was_sampled = True
+
+    def _due_spot(self, load: _Load, hit_blocks: int, longest: int) -> range:
+        """Return the blocks of a load's next spot check, if enough requests have depended on it."""
+        blocks, number = range(load.blocks.start, min(load.blocks.stop, hit_blocks)), load.spot_checks
+        if self._is_divisible:
+            is_due = number < len(blocks) and load.dependants >= DEPENDANTS * (number + 1)
+            return blocks[_spread(len(blocks))[number] :][:1] if is_due else range(0)
+        # A probe can only begin at a window or a state, so each check is twice as long as the last.
+        size = 1 << number
+        is_due = size // 2 < min(len(blocks), longest) and load.dependants >= DEPENDANTS * (2 * size - 1)
+        return blocks[: min(size, longest)] if is_due else range(0)
 
 
-def _is_popular(load: _Load) -> bool:
-    return load.dependants >= DEPENDANTS and not load.was_sampled
+@lru_cache(maxsize=64)
+def _spread(count: int) -> list[int]:
+    """Order so many positions: the first, the last, the middle, the quarters, and so on."""
+    order = dict.fromkeys([0, count - 1])
+    for level in range(count.bit_length()):
+        parts = 2 << level
+        order |= dict.fromkeys(count * part // parts for part in range(1, parts, 2))
+    return list(order)
