@@ -65,6 +65,14 @@ class WriteBack(Fixture):
         self.assertEqual((second.cached[name], second.worker.read["wrong"]), (TOKENS, 0))
         self.assertGreater(self.node.metric("weft_node_recalled_blocks_total"), 0)
 
+    def test_blocks_are_verified_that_only_the_device_has(self):
+        engine = self.filled(verify_share=0.005)
+        for other in range(1, 9):
+            self.assertEqual(self.hits(engine, [0]), 1)
+            # Its saves take the slots of the loaded prompt.
+            self.cached(engine, prompt(100 + other))
+        self.assertEqual(self.node.metric('weft_node_verifications_total{result="match"}'), 1)
+
     def test_a_reset_of_the_device_keeps_the_latest_prompts(self):
         engine = self.filled()
         self.assertTrue(engine.core.reset_prefix_cache())

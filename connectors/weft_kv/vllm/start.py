@@ -65,7 +65,7 @@ def engine(core: Core, config: VllmConfig, cache_manager: object, settings: Sett
 
     probes, verifier = Probes(queue), origins.verifier
     checks = ProbeChecks(probes, plan) if is_tested else InlineChecks(verifier, is_divisible=plan.is_divisible)
-    hidden = ProbePath(probes, origins, hits, saves, plan.block_tokens)
+    hidden = ProbePath(probes, origins, hits, saves, backed, plan.block_tokens)
 
     events = TierEvents.of(core, cache, plan, origins, settings)
     path = RequestPath(origins, plan, hits, saves, write_backs, prefills, checks, events)

@@ -9,6 +9,7 @@ from weft_kv.verification import Comparison, Verifier
 from weft_kv.vllm.identity.origins import Origins
 from weft_kv.vllm.internals import device_hashes
 from weft_kv.vllm.internals.objects import Request, State
+from weft_kv.vllm.scheduler.backed_blocks import BackedBlocks
 from weft_kv.vllm.scheduler.hits import Hits
 from weft_kv.vllm.scheduler.prefix import Prefix
 from weft_kv.vllm.scheduler.saves import Saves
@@ -24,6 +25,7 @@ class ProbePath:
     origins: Origins
     hits: Hits
     saves: Saves
+    backed: BackedBlocks
     block_tokens: int
 
     def has(self, request: Request) -> bool:
@@ -31,8 +33,14 @@ class ProbePath:
         return request.request_id in self.probes.in_engine
 
     def before_step(self) -> None:
-        """Give the engine the new probes."""
+        """Give the engine the new probes, and the node the blocks that are to be compared.
+
+        A full node has dropped those that this engine backs. A recall would come too late: the thread that compares also saves.
+        """
         self.probes.before_step()
+        for probe in self.probes.in_engine.values():
+            if not probe.is_compared:
+                self.backed.write_back(filter(None, map(self.backed.by_slot.get, probe.hashes)))
 
     def abort_all(self) -> None:
         """End all probes."""
