@@ -239,6 +239,7 @@ wheel: setup versions-tools ## build a Python wheel for tests in target/engines/
 SIM_OPTIMISED = $(foreach crate,weft-sim-tests weft-metadata weft-metadata-state weft-node openraft,--config profile.dev.package.$(crate).opt-level=1)
 sim: setup ## run the deterministic simulation with thousands of seeds (SEEDS=…), or replay one (SEED=…)
 	$(if $(SEED),SEED=$(SEED) $(if $(STEPS),STEPS=$(STEPS)),SEEDS=$(SEEDS)) $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-sim-tests --test sim seeds:: -- --nocapture
+	$(if $(SEED),,CLEAR_SEEDS=40 $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-node --test node clears:: -- --include-ignored)
 
 chaos: setup fault-tools ## run a cluster of real processes under load, with random faults of networks, processes and disks (needs root; SEED=…, MINUTES=…, KINDS=…)
 	$(WEFT_FOR_TESTS) --bin weft-chaos

@@ -10,6 +10,7 @@
 mod balance;
 mod division;
 mod memory;
+mod recent_clears;
 mod remains;
 mod scrub;
 mod turnover;
@@ -36,9 +37,11 @@ use weft_types::{BlockHash, ByteSize, Checksum, Contract, ContractConflict, Tier
 pub(crate) use self::balance::balance;
 use self::division::{Allotment, Division};
 use self::memory::populate;
+use self::recent_clears::RecentClears;
 use self::remains::Remains;
 pub(crate) use self::scrub::scrub;
 pub(crate) use self::turnover::tick;
+use crate::selection::Selection;
 
 /// Changes of arenas that were given up, kept for the reporter: as many as the disk tier keeps.
 const ORPHANED_MAX: usize = 1 << 18;
@@ -89,6 +92,8 @@ pub(crate) struct Arenas {
     inner: Mutex<Inner>,
     /// Arenas that were given up, and whose blocks are on their way out.
     remains: Mutex<Vec<Arc<Remains>>>,
+    /// Locked after `making`, and before an arena's tier.
+    pub(crate) recent_clears: Mutex<RecentClears>,
 }
 
 struct Inner {
@@ -104,8 +109,6 @@ struct Inner {
     leased: Arc<LeasedKeys>,
     /// Tenants and their quotas.
     tenants: Arc<Tenants>,
-    /// Blocks were cleared. Memory that engines kept from an earlier daemon may still hold them.
-    cleared: bool,
 }
 
 struct Entry {
@@ -180,7 +183,6 @@ impl Arenas {
             turnover: Turnover::default(),
             leased: Arc::default(),
             tenants: Arc::default(),
-            cleared: false,
         };
         Arc::new(Self {
             budget,
@@ -194,6 +196,7 @@ impl Arenas {
             making: Mutex::default(),
             inner: Mutex::new(inner),
             remains: Mutex::default(),
+            recent_clears: Mutex::default(),
         })
     }
 
@@ -288,8 +291,14 @@ impl Arenas {
         let same = sameness(contract, self.contract_memory);
         let arena = match kept.first() {
             Some(kept) => {
+                let forgotten = RegionError::NotAdopted("it may contain blocks that were cleared");
+                let clears = self.recent_clears.lock().all().ok_or(ArenaError::Kept(forgotten))?;
                 let (region, journal) = Region::adopt(kept, geometry, same).map_err(ArenaError::Kept)?;
-                Arena::resume(contract.clone(), region, journal, share, changed)
+                let arena = Arena::resume(contract.clone(), region, journal, share, changed);
+                for selection in clears {
+                    selection.drop_from_arena(&arena);
+                }
+                arena
             }
             None => {
                 let region = Region::create(&format!("weft-{}", contract.id()), geometry)?;
@@ -441,17 +450,17 @@ impl Arenas {
         self.damaged.load(Ordering::Relaxed)
     }
 
-    /// Every arena, to clear blocks from. From now on, memory that engines kept from an earlier daemon is no longer
-    /// taken over. Arenas that were given up lose all their blocks.
-    pub(crate) fn begin_clear(&self) -> Vec<Arc<Arena>> {
+    /// Every arena, to drop these blocks from. Arenas that were given up lose them now, and memory that an engine has kept
+    /// from an earlier daemon when it is taken over.
+    pub(crate) fn begin_clear(&self, selection: &Selection) -> Vec<Arc<Arena>> {
         // Waits for a caller that is taking over such memory.
         let division = self.making.lock();
-        division.clear();
+        self.recent_clears.lock().add(selection.clone(), Instant::now().into_std());
+        division.clear(selection);
         let former = self.remains.lock().clone();
         for remains in former {
-            remains.clear();
+            remains.clear(selection);
         }
-        self.inner.lock().cleared = true;
         self.all()
     }
 

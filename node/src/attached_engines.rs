@@ -100,6 +100,11 @@ impl AttachedEngines {
         }
     }
 
+    /// All attached engines.
+    pub(crate) fn starts(&self) -> Vec<EngineStart> {
+        self.engines.lock().values().map(|entry| EngineStart::clone(&entry.start)).collect()
+    }
+
     /// The latest engine with this name.
     pub(crate) fn start_of(&self, endpoint: &EndpointId) -> Option<Arc<EngineStart>> {
         let engines = self.engines.lock();

@@ -13,28 +13,39 @@
 //! A block that was found in a lower tier before that is being written to host memory by the time this is cleared.
 //! After that, none is found.
 //!
-//! An engine that hangs while its node restarts may keep memory with such blocks, which the node has not seen. So once
-//! anything was cleared, no such memory is taken over. It might have been useful, but the case is rare.
+//! What is not there now has the clear later: an engine when it returns, and a host or drive from the [log](log).
 
+mod batch;
+mod exchange;
 mod gate;
+mod log;
+mod mark;
+mod marks;
 mod missed;
+mod released;
 
-use std::collections::HashSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use weft_metadata_client::Follower;
-use weft_store::disk::DiskTier;
 use weft_store::{Arena, LeasedKeys};
 use weft_transport::{Refusal, RefusalCode};
-use weft_types::{BlockHash, Checksum, ContractId, IndexKey, Name, control_message, methods};
+use weft_types::{BlockHash, ContractId, Name, control_message, methods};
 
+pub(crate) use self::exchange::Exchange;
+pub use self::exchange::{
+    GetClears, GetClearsRequest, GetClearsResponse, ListClears, ListClearsRequest, ListClearsResponse,
+};
 pub(crate) use self::gate::DriveGate;
+pub use self::log::ClearNumbers;
 pub(crate) use self::missed::Clears;
 pub use self::missed::{ClearForGood, ClearForGoodRequest};
+use crate::disk::Drive;
 use crate::leases;
 use crate::notices::ClearScope;
+use crate::selection::Selection;
 use crate::tiers::Tiers;
 
 /// Longest wait until the node knows of the leases that the operator knows of: a watch delivers them within
@@ -84,41 +95,8 @@ impl ClearRequest {
     }
 }
 
-/// The blocks to drop. The default is all.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Selection {
-    contracts: Vec<Checksum>,
-    wanted: Option<Arc<HashSet<IndexKey>>>,
-    pinned: Arc<LeasedKeys>,
-}
-
-impl Selection {
-    pub(crate) fn of(scope: &ClearScope, pinned: LeasedKeys) -> Self {
-        Self {
-            contracts: scope.contracts.iter().map(|contract| contract.checksum()).collect(),
-            wanted: scope.blocks.as_ref().map(|blocks| Arc::new(blocks.iter().copied().collect())),
-            pinned: Arc::new(pinned),
-        }
-    }
-
-    /// Drops them from a drive. Returns how many went, and how many are pinned.
-    pub(crate) fn drop_from(&self, drive: &DiskTier) -> (u64, u64) {
-        let is_asked = |block: &BlockHash, contract| self.has_contract(contract) && self.has_block(block);
-        let cleared = drive.clear(is_asked, |block| self.is_pinned(block));
-        (cleared.removed, cleared.kept)
-    }
-
-    fn has_contract(&self, contract: Checksum) -> bool {
-        self.contracts.is_empty() || self.contracts.contains(&contract)
-    }
-
-    fn has_block(&self, block: &BlockHash) -> bool {
-        self.wanted.as_ref().is_none_or(|wanted| wanted.contains(&block.index_key()))
-    }
-
-    fn is_pinned(&self, block: &BlockHash) -> bool {
-        self.pinned.contains(&block.index_key())
-    }
+fn selection_of(scope: &ClearScope, pinned: Arc<LeasedKeys>) -> Selection {
+    Selection::new(&scope.contracts, scope.blocks.as_deref(), pinned)
 }
 
 /// Why a restart may bring blocks back from disk.
@@ -160,17 +138,19 @@ pub(crate) async fn clear(
     by: Name,
     request: ClearRequest,
 ) -> Result<ClearResponse, Refusal> {
-    let selection = Selection::of(&request.scope(), pinned(Some(&followed), request.pins).await?);
-    match clear_all_tiers(&tiers, &by, selection).await? {
+    let selection = selection_of(&request.scope(), pinned(Some(&followed), request.pins).await?.into());
+    match clear_all_tiers(&tiers, &by, selection, |_| true).await? {
         (_, Some(unsettled)) => Err(unsettled.into()),
         (response, None) => Ok(response),
     }
 }
 
+/// As [`drop_blocks`], and erases the blocks from object storage.
 async fn clear_all_tiers(
     tiers: &Tiers,
     by: &Name,
     selection: Selection,
+    is_meant: impl Fn(&Path) -> bool + Send + 'static,
 ) -> Result<(ClearResponse, Option<Unsettled>), Refusal> {
     let learned = match &tiers.objects {
         Some(objects) => objects.learn().await,
@@ -178,7 +158,7 @@ async fn clear_all_tiers(
     };
     let own = tiers.clone();
     let wanted = selection.wanted.clone();
-    let clearing = tokio::task::spawn_blocking(move || drop_blocks(&own, &selection, SETTLED_WITHIN));
+    let clearing = tokio::task::spawn_blocking(move || drop_blocks(&own, &selection, is_meant, SETTLED_WITHIN));
     let Dropped { response, unsettled, packs } = clearing
         .await
         .map_err(|error| Refusal::new(RefusalCode::Failed, format!("clearing was interrupted: {error}")))?;
@@ -212,8 +192,13 @@ async fn pinned(followed: Option<&Follower>, as_of: Option<u64>) -> Result<Lease
     Ok(leases::keys(&followed.accounts()))
 }
 
-/// Drops the selected blocks, and waits no longer than `within` for the disk.
-pub(crate) fn drop_blocks(tiers: &Tiers, selection: &Selection, within: Duration) -> Dropped {
+/// Drops the selected blocks from memory, and from each drive whose folder `is_meant`. Waits no longer than `within` for these.
+pub(crate) fn drop_blocks(
+    tiers: &Tiers,
+    selection: &Selection,
+    is_meant: impl Fn(&Path) -> bool,
+    within: Duration,
+) -> Dropped {
     let until = Instant::now() + within;
     let descent = tiers.arenas.descent.try_write_until(until);
     let is_alone = descent.is_some();
@@ -222,33 +207,20 @@ pub(crate) fn drop_blocks(tiers: &Tiers, selection: &Selection, within: Duration
     }
     let taking = tiers.objects.as_ref().map(|objects| objects.taking.lock());
     let packs = tiers.objects.as_ref().map(|objects| objects.hide(&selection.contracts, selection.wanted.as_ref()));
-    let tier = tiers.disk_tier();
-    let mut removed = 0;
-    let mut leased = 0;
-    for drive in tier.iter().flat_map(|drives| drives.each()) {
-        let (gone, kept) = selection.drop_from(drive);
-        removed += gone;
-        leased += kept;
-    }
-    let mut keep = |block: &BlockHash| {
-        let is_leased = selection.is_pinned(block);
-        leased += u64::from(is_leased);
-        is_leased
-    };
-    let arenas = tiers.arenas.begin_clear();
-    for arena in arenas.iter().filter(|arena| selection.has_contract(arena.contract().id().checksum())) {
-        removed += arena.clear(|block| !selection.has_block(block) || keep(block)).removed;
-    }
+    let meant = || tiers.disk.iter().flat_map(|disk| disk.drives()).filter(|drive| is_meant(drive.path()));
+    let stores: Vec<_> = meant().filter_map(Drive::tier).collect();
+    let mut each: Vec<_> = stores.iter().map(|store| selection.drop_from_drive(store)).collect();
+    each.extend(tiers.arenas.begin_clear(selection).iter().map(|arena| selection.drop_from_arena(arena)));
     drop((taking, descent));
 
     let left = until.saturating_duration_since(Instant::now());
-    let unsettled = match (&tiers.disk, &tier) {
-        (Some(disk), Some(tier)) if !disk.settled(tier, left) || !is_alone => Some(Unsettled::TooSlow),
-        (Some(disk), Some(tier)) => (tier.each().len() < disk.drives().len()).then_some(Unsettled::NotOpen),
-        (Some(_), None) => Some(Unsettled::NotOpen),
-        (None, _) => None,
+    let unsettled = match &tiers.disk {
+        Some(disk) if !stores.is_empty() && !(disk.settled(&stores, left) && is_alone) => Some(Unsettled::TooSlow),
+        _ => (stores.len() < meant().count()).then_some(Unsettled::NotOpen),
     };
-    let on_disk = tier.map_or(0, |tier| tier.held().blocks as u64);
+    let removed = each.iter().map(|cleared| cleared.removed).sum();
+    let leased = each.iter().map(|cleared| cleared.kept).sum();
+    let on_disk = tiers.disk_tier().map_or(0, |tier| tier.held().blocks as u64);
     let response = ClearResponse { removed, leased, held: tiers.host_blocks() + on_disk };
     Dropped { response, unsettled, packs: packs.unwrap_or_default() }
 }

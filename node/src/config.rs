@@ -103,6 +103,10 @@ pub struct Config {
     /// belong to the first cluster that uses them: nodes of another one are refused.
     #[serde(default = "default_state_dir")]
     pub state_dir: PathBuf,
+    /// Room in `state_dir` for the clears of the cluster, which hosts and drives repeat after they were away. One that has
+    /// missed more drops all its blocks. Default 512MiB: eleven days, if a chat of 128,000 tokens is cleared every minute.
+    #[serde(default = "default_clear_log")]
+    pub clear_log: ByteSize,
     /// Fabric addresses of metadata members; any of them will do. Names are looked up at start, and again while no
     /// member answers. Default none: the node works alone, and shares blocks among its own engines only.
     #[serde(default)]
@@ -289,6 +293,10 @@ fn default_host_memory() -> ByteSize {
     ByteSize::from_mib(1024)
 }
 
+fn default_clear_log() -> ByteSize {
+    ByteSize::from_mib(512)
+}
+
 fn default_scrub_per_second() -> ByteSize {
     ByteSize::from_mib(64)
 }
@@ -359,6 +367,7 @@ impl Config {
             host_memory: default_host_memory(),
             contract_memory: None,
             scrub_per_second: default_scrub_per_second(),
+            clear_log: default_clear_log(),
             disk: None,
             object: None,
             at_rest: None,

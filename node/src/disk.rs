@@ -35,6 +35,7 @@ mod wear;
 mod withdrawal;
 
 use std::collections::{HashMap, HashSet};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -138,6 +139,11 @@ impl Disk {
     /// The drives that are in use.
     pub(crate) fn tier(&self) -> Option<OpenDrives> {
         OpenDrives::of(self.drives.iter().filter_map(Drive::tier))
+    }
+
+    /// The store of the drive with this folder, if that is in use.
+    pub(crate) fn store_in(&self, folder: &Path) -> Option<Arc<DiskTier>> {
+        self.drives.iter().find(|drive| drive.path() == folder)?.tier()
     }
 
     /// The drives that can be read now.
@@ -251,10 +257,10 @@ impl Disk {
 
     /// Waits until all removals are recorded on these drives, so that the blocks stay away after a restart; `false` if
     /// they are not after `within`.
-    pub(crate) fn settled(&self, drives: &OpenDrives, within: Duration) -> bool {
+    pub(crate) fn settled(&self, drives: &[Arc<DiskTier>], within: Duration) -> bool {
         let until = Instant::now() + within;
         self.wakeup.wake_all();
-        drives.each().iter().all(|tier| tier.settled(until.saturating_duration_since(Instant::now())))
+        drives.iter().all(|tier| tier.settled(until.saturating_duration_since(Instant::now())))
     }
 
     /// Replaces the set of blocks that leases pin.

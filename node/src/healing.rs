@@ -11,21 +11,25 @@
 //! hash a prefix on from the wrong block's [detour](BlockHash::detour).
 
 mod judgement;
+mod tenures;
 mod writers;
 
 use std::collections::HashSet;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
-use tokio::time::sleep;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
 use weft_attach::{Checked, one_line};
-use weft_types::{BlockHash, control_message, methods};
+use weft_types::{BlockHash, FaultyEngines, control_message, methods};
 
 pub use self::judgement::Fault;
 pub(crate) use self::judgement::Judgement;
+use self::tenures::Tenures;
 pub use self::writers::{AskWriter, WriterRequest, WriterResponse, Written};
 use self::writers::{Writers, author};
 use crate::clear;
@@ -47,8 +51,11 @@ const JUDGE_PAUSE: Duration = Duration::from_millis(50);
 /// it cannot be told from them.
 const FRESH_MS: u64 = 60_000;
 
-/// Age up to which operators are told of a faulty engine: a week.
-const SHOWN_MS: u64 = 7 * 24 * 3_600_000;
+/// Age at which a check no longer counts, and so a verdict on an engine ends: a week.
+const COUNTS_MS: u64 = 7 * 24 * 3_600_000;
+
+/// Longest time between two judgements, and so until a verdict ends.
+const JUDGE_EVERY: Duration = Duration::from_secs(600);
 
 // Procedures 105 to 109 are the node's, too.
 methods! {
@@ -71,6 +78,7 @@ control_message!(Faults);
 #[derive(Debug)]
 pub(crate) struct Healing {
     pub(crate) writers: Writers,
+    tenures: watch::Sender<Tenures>,
     notices: Arc<Notices>,
     judgement: watch::Sender<Arc<Judgement>>,
     checks: mpsc::Sender<(Arc<EngineStart>, Checked)>,
@@ -89,14 +97,19 @@ struct Done {
 
 impl Healing {
     pub(crate) fn start(
+        state_dir: &Path,
         notices: Arc<Notices>,
         tiers: Tiers,
         others: Option<Arc<OtherNodes>>,
         tasks: &Tasks,
     ) -> Arc<Self> {
         let (checks, waiting) = mpsc::channel(CHECKS_MAX);
-        let judgement = watch::Sender::new(Arc::new(Judgement::of(&notices.all())));
-        let healing = Arc::new(Self { writers: Writers::default(), notices, judgement, checks, tiers, others });
+        let tenures = watch::Sender::new(Tenures::read(state_dir));
+        tasks.spawn(keep_saved(tenures.subscribe(), state_dir.to_owned()));
+        let judgement = watch::Sender::default();
+        let healing =
+            Arc::new(Self { writers: Writers::default(), tenures, notices, judgement, checks, tiers, others });
+        healing.judge();
         tasks.spawn(Arc::clone(&healing).record_checks(waiting));
         tasks.spawn(Arc::clone(&healing).keep_judging());
         healing
@@ -109,7 +122,7 @@ impl Healing {
 
     /// Brings the judgement up to date with the notices.
     pub(crate) fn judge(&self) -> Arc<Judgement> {
-        let judgement = Arc::new(Judgement::of(&self.notices.all()));
+        let judgement = Arc::new(Judgement::of(&self.counting()));
         self.judgement.send_replace(Arc::clone(&judgement));
         judgement
     }
@@ -117,8 +130,13 @@ impl Healing {
     /// Answers [`AskFaults`].
     pub(crate) fn faults(&self) -> Faults {
         let judgement = self.judgement.borrow();
-        let recent = judgement.faults.values().filter(|fault| now_ms().saturating_sub(fault.at_ms) < SHOWN_MS);
-        Faults { engines: recent.cloned().collect(), detours: judgement.detours().collect() }
+        Faults { engines: judgement.faults.values().cloned().collect(), detours: judgement.detours().collect() }
+    }
+
+    /// Answers [`weft_types::AskFaultyEngines`].
+    pub(crate) fn faulty_engines(&self) -> FaultyEngines {
+        let judgement = self.judgement.borrow();
+        FaultyEngines(judgement.faults.keys().map(|engine| (engine.endpoint.clone(), engine.incarnation)).collect())
     }
 
     /// Answers [`AskWriter`].
@@ -131,6 +149,15 @@ impl Healing {
         if self.checks.try_send((Arc::clone(by), checked)).is_err() {
             tracing::debug!(endpoint = %by.endpoint, "too many checks wait to be recorded");
         }
+    }
+
+    /// Notes which engines are `attached`, after one has come.
+    pub(crate) fn note_attached(&self, attached: impl FnOnce() -> Vec<EngineStart>) {
+        self.tenures.send_modify(|tenures| tenures.add(attached()));
+    }
+
+    fn counting(&self) -> NoticeSet {
+        self.notices.all().checks_since(now_ms().saturating_sub(COUNTS_MS))
     }
 
     fn checksum(&self, block: &BlockHash) -> Option<u64> {
@@ -146,11 +173,15 @@ impl Healing {
                 let checksum = self.checksum(&block);
                 let writer = self.find_writer(&block, checksum).await;
                 let stored_by = writer.as_ref().map(|writer| writer.endpoint.to_string());
-                tracing::warn!(endpoint = %by.endpoint, ?block, stored_by, mismatch = one_line(&mismatch),
+                let new = Mismatch { at_ms, block, checksum, by, writer };
+                let has_vote = !self.tenures.borrow().repeats_mismatch(&new, &self.counting());
+                tracing::warn!(endpoint = %new.by.endpoint, ?block, stored_by, mismatch = one_line(&mismatch), has_vote,
                     "an engine has found a block wrong: the others check it before they use it");
-                news.mismatches.insert(Mismatch { at_ms, block, checksum, by, writer });
+                news.mismatches.extend(has_vote.then_some(new));
             } else if self.judgement.borrow().is_in_question(&block) {
-                news.matches.insert(Match { at_ms, block: block.name(), by });
+                let new = Match { at_ms, block: block.name(), by };
+                let has_vote = !self.tenures.borrow().repeats_match(&new, &self.counting());
+                news.matches.extend(has_vote.then_some(new));
             }
             self.notices.post(news);
         }
@@ -184,8 +215,7 @@ impl Healing {
             self.notices.add(NoticeSet { condemnations: judgement.condemnations.clone(), ..NoticeSet::default() });
             done.notices = notices;
             sleep(JUDGE_PAUSE).await;
-            // Never fails: `self` has the sender.
-            _ = changes.changed().await;
+            _ = timeout(JUDGE_EVERY, changes.changed()).await;
         }
     }
 
@@ -222,6 +252,16 @@ impl Healing {
         }
         for block in &blocks {
             clear::remove_anywhere(&self.tiers, block);
+        }
+    }
+}
+
+async fn keep_saved(mut changes: watch::Receiver<Tenures>, state_dir: PathBuf) {
+    while changes.changed().await.is_ok() {
+        let tenures = changes.borrow_and_update().clone();
+        let folder = state_dir.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || tenures.write(&folder)).await {
+            tracing::warn!(state_dir = %state_dir.display(), %error, "cannot record which engines were attached");
         }
     }
 }

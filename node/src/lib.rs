@@ -32,6 +32,7 @@ mod at_rest;
 mod attached_engines;
 mod boot;
 mod breaker;
+mod checked_form;
 mod clear;
 mod collectors;
 mod config;
@@ -70,6 +71,7 @@ mod quarantine;
 mod recall;
 mod report;
 mod resp;
+mod selection;
 mod serve;
 mod session;
 mod tasks;
@@ -80,7 +82,10 @@ mod tiers;
 
 pub use at_rest::AtRestFault;
 pub use boot::BootError;
-pub use clear::{Clear, ClearForGood, ClearForGoodRequest, ClearRequest, ClearResponse};
+pub use clear::{
+    Clear, ClearForGood, ClearForGoodRequest, ClearNumbers, ClearRequest, ClearResponse, GetClears, GetClearsRequest,
+    GetClearsResponse, ListClears, ListClearsRequest, ListClearsResponse,
+};
 pub use config::{AtRestConfig, Config, DiskConfig, DrainConfig, EngineConfig, ServesConfig};
 pub use conversations::read_conversations;
 pub use disk::{DiskFault, DriveRecord};

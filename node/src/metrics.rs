@@ -33,6 +33,8 @@ metrics! {
         off_engines: IntGauge("weft_node_off_engines"),
         /// 1 once the node drains.
         draining: IntGauge("weft_node_draining"),
+        /// When memory or a drive last dropped all its blocks, since it had missed more clears than `clear_log` holds; else 0.
+        behind_clears: IntGauge("weft_node_behind_clears_timestamp_seconds"),
         identity: IdentityMetrics,
         loaded: Loaded,
         loaded_bytes: LoadedBytes,

@@ -1,9 +1,10 @@
 //! Notices: what every node has to know, even if it was down when it happened. They say which blocks are wrong, and what
-//! operators have cleared. Each node keeps all of them in its state directory, and [`spread`] takes them to the others.
+//! operators have cleared last. Each node keeps all of them in its state directory, and [`spread`] takes them to the others.
 //!
 //! They are not in metadata: members of earlier releases stop at a log entry that they do not know, and nodes without
 //! members need them too.
 
+mod bucket_copy;
 mod set;
 mod spread;
 

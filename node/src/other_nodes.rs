@@ -36,6 +36,11 @@ impl OtherNodes {
         self.listed.lock().1.clone()
     }
 
+    /// Whether metadata has ever listed them.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.listed.lock().0.is_some()
+    }
+
     /// Calls a procedure of one.
     pub(crate) async fn call<M: Method>(
         &self,

@@ -20,6 +20,7 @@ use weft_service::certs::{certificates, name_of};
 use weft_service::config::IdentityPem;
 use weft_service::files::replace;
 use weft_service::run::chain;
+use weft_types::{Checksum, codec};
 
 use crate::config::Config;
 
@@ -187,6 +188,14 @@ impl Owner {
     #[cfg(test)]
     pub(crate) fn none() -> Self {
         Self(None)
+    }
+
+    /// A number that nodes of other clusters do not have. It changes with the CA, and with the addresses of the members.
+    pub(crate) fn fingerprint(&self) -> Option<u64> {
+        let mut cluster = self.0.clone()?;
+        cluster.metadata.sort();
+        cluster.ca.sort();
+        Some(Checksum::of(&codec::encode(&cluster)).get())
     }
 
     /// Refuses a place of another cluster. Changes nothing.

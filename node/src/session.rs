@@ -203,6 +203,9 @@ impl Attachment {
 
     async fn end(self, shared: &Arc<Shared>) {
         shared.engines.remove(self.id.0);
+        if self.engine.identity.is_in_use() && !self.engine.identity.is_further_rank {
+            shared.tiers.arenas.recent_clears.lock().detach(self.endpoint.clone(), Instant::now().into_std());
+        }
         if let Some(reporter) = &shared.reporter {
             let returns = self.engine.arena().is_given_up();
             reporter.detach(self.endpoint, self.id.0, returns).await;

@@ -14,6 +14,7 @@ mod block;
 mod checksum;
 mod contract;
 mod conversation;
+mod faulty_engines;
 mod hit_rule;
 mod ids;
 mod keep;
@@ -45,6 +46,7 @@ pub use conversation::{
     FollowConversations, FollowRequest, ParseTagError, PromptRequest, PromptResponse, Remember, RememberPart,
     RememberRequest, RequestTag, ReuseOutcome, StoredRequest, StoredResponse,
 };
+pub use faulty_engines::{AskFaultyEngines, FaultyEngines};
 pub use hit_rule::{HitRule, ParseRuleError, Tail};
 pub use ids::{
     EndpointId, Generation, GroupId, HolderId, HolderKey, Incarnation, KeyId, LeaseId, MemberId, NodeId, RequestId,

@@ -38,7 +38,13 @@ impl Backing {
         }
     }
 
+    /// The next daemon is not told of these blocks any more, since they may be recalled because of a clear.
     pub(crate) fn recall(&self, blocks: Vec<BlockHash>) {
+        let mut backed = self.blocks.lock();
+        for block in &blocks {
+            backed.remove(block);
+        }
+        drop(backed);
         let mut recalled = self.recalled.lock();
         let room = RECALLED_MAX - recalled.len();
         recalled.extend(blocks.into_iter().take(room));

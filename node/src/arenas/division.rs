@@ -31,6 +31,7 @@ use weft_types::{ByteSize, Contract, ContractId};
 
 use super::memory::free;
 use super::{ArenaError, Arenas, Entry};
+use crate::selection::Selection;
 
 /// Fewest blocks that are worth an arena: 16, a prompt of 1,024 tokens.
 const SLOTS_MIN: u32 = 16;
@@ -91,9 +92,9 @@ impl Division {
     }
 
     /// Drops the blocks of the arenas that were given up, so that they do not move to the next ones.
-    pub(super) fn clear(&self) {
+    pub(super) fn clear(&self, selection: &Selection) {
         for arena in &self.leaving {
-            arena.clear(|_| false);
+            selection.drop_from_arena(arena);
         }
     }
 
@@ -206,9 +207,6 @@ impl Arenas {
         kept: &OwnedFd,
     ) -> Result<(Allotment, MemoryShare), ArenaError> {
         let not_adopted = |reason| ArenaError::Kept(RegionError::NotAdopted(reason));
-        if self.inner.lock().cleared {
-            return Err(not_adopted("it may contain blocks that were cleared"));
-        }
         let geometry = Region::geometry_of(kept, contract.block_bytes()).map_err(ArenaError::Kept)?;
         let share = self.budget.take(ByteSize::from_bytes(geometry.region_bytes()));
         let share = share.map_err(|_| not_adopted("the node has less memory for its contract now"))?;

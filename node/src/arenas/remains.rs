@@ -11,7 +11,7 @@
 //! - no other process has the memory any more, and its blocks are neither found nor reported;
 //! - all arenas together have at most two steps more than the budget;
 //! - a tier below that does not take blocks holds a new arena up once, for [`TAKEN_WITHIN`];
-//! - no block moves after a clear.
+//! - no block moves after it was cleared.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -24,6 +24,7 @@ use weft_store::Arena;
 use weft_types::{BlockHash, Owner};
 
 use super::Arenas;
+use crate::selection::Selection;
 
 /// Bytes that a new arena faults in at once while old ones are freed: 16 MiB.
 const STEP_BYTES: u64 = 16 << 20;
@@ -56,7 +57,6 @@ pub(super) struct Remains {
     heritable: AtomicU64,
     /// That arena exists, or nobody waits for it any more.
     is_claimed: AtomicBool,
-    is_cleared: AtomicBool,
     /// The tier below takes blocks.
     is_offering: AtomicBool,
     since: Instant,
@@ -95,7 +95,6 @@ impl Remains {
             slots: Mutex::new(slots),
             heritable: heritable.into(),
             is_claimed: false.into(),
-            is_cleared: false.into(),
             is_offering: is_offering.into(),
             since: Instant::now(),
         }
@@ -105,12 +104,9 @@ impl Remains {
         &self.arena
     }
 
-    /// Drops the blocks. One that is being moved has its new slot already.
-    pub(super) fn clear(&self) {
-        let slots = self.slots.lock();
-        self.is_cleared.store(true, Ordering::Relaxed);
-        drop(slots);
-        self.arena.clear(|_| false);
+    /// Drops these blocks. One that is being moved has its new slot already.
+    pub(super) fn clear(&self, selection: &Selection) {
+        selection.drop_from_arena(&self.arena);
     }
 
     fn slot_bytes(&self) -> u64 {
@@ -172,9 +168,9 @@ impl Remains {
     /// Moves the best block to `heir`. Returns it; `None` if there is none.
     fn move_best(&self, heir: &Arc<Arena>) -> Option<BlockHash> {
         let mut slots = self.slots.lock();
-        let (block, owner) = slots.front()?.block.filter(|_| !self.is_cleared.load(Ordering::Relaxed))?;
+        let (block, owner) = slots.front()?.block?;
         let left = slots.pop_front()?;
-        // Under the lock: a clear that comes later finds the reservation.
+        // Before the pin: a clear that comes later finds the reservation.
         let reserved = heir.reserve_moved(owner, &block);
         drop(slots);
         if let Some((mut slot, pinned)) = reserved.zip(self.arena.pin(&block)) {
@@ -361,7 +357,7 @@ mod tests {
 
     #[test]
     fn blocks_that_were_cleared_meanwhile_do_not_move() {
-        for (is_released, moved) in [(None, 5), (Some(false), 0), (Some(true), 0)] {
+        for (is_released, moved) in [(None, 5), (Some(false), 3), (Some(true), 3)] {
             let arenas = arenas(8);
             let whole = populated(&arenas, &contract(BLOCK_BYTES));
             store(&whole, &prefix(5));
@@ -371,7 +367,8 @@ mod tests {
                 arenas.free_released(&mut arenas.making.lock());
             }
             if is_released.is_some() {
-                arenas.begin_clear();
+                let cleared: Vec<_> = prefix(2).iter().map(BlockHash::index_key).collect();
+                arenas.begin_clear(&Selection::new(&[], Some(&cleared), Arc::default()));
             }
             assert_eq!(populated(&arenas, &contract(BLOCK_BYTES)).tier().held().complete, moved);
         }

@@ -70,12 +70,10 @@ fn an_engine_with_unusable_memory_is_refused_until_it_releases_it() {
 fn kept_memory_does_not_bring_back_cleared_blocks() {
     let arenas = with_room_for_two();
     let block = BlockHash::from_bytes([7; 32]);
-    let [before, after] = ["a", "b"].map(|model| kept_with(block, &of(model)));
-    let _lease = arenas.attach(&of("a"), &before).unwrap();
-    let to_clear = arenas.begin_clear();
-    assert!(to_clear.iter().any(|arena| arena.tier().contains(&block)));
-    assert!(matches!(arenas.attach(&of("b"), &after), Err(ArenaError::Kept(_))));
-    assert!(!arenas.attach(&of("b"), &[]).unwrap().tier().contains(&block), "once it has released its memory");
+    let [cleared, other] = ["a", "b"].map(|model| kept_with(block, &of(model)));
+    arenas.begin_clear(&Selection::new(&[of("a").id()], None, Arc::default()));
+    assert!(!arenas.attach(&of("a"), &cleared).unwrap().tier().contains(&block));
+    assert!(arenas.attach(&of("b"), &other).unwrap().tier().contains(&block));
 }
 
 #[test]

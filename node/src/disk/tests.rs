@@ -20,11 +20,12 @@ use weft_types::Owner;
 
 use super::*;
 use crate::arenas::{ArenaLease, Arenas};
-use crate::clear::{ClearResponse, Dropped, Selection, drop_blocks};
+use crate::clear::{ClearResponse, Dropped, drop_blocks};
 use crate::fetch::{Fetcher, Limits};
 use crate::fixtures::{BLOCK_BYTES, LONG, bytes_of, contract, prefix, store};
 use crate::limits::shortfalls;
 use crate::metrics::Metrics;
+use crate::selection::Selection;
 use crate::tasks::Tasks;
 use crate::tiers::Tiers;
 
@@ -269,7 +270,7 @@ impl World {
 
     fn clear_within(&self, within: Duration) -> impl FnOnce() -> Dropped + Send + 'static {
         let tiers = Tiers { arenas: Arc::clone(&self.arenas), disk: Some(Arc::clone(&self.disk)), objects: None };
-        move || drop_blocks(&tiers, &Selection::default(), within)
+        move || drop_blocks(&tiers, &Selection::default(), |_| true, within)
     }
 
     /// Ends all threads, whatever the device did.

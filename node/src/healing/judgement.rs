@@ -2,7 +2,8 @@
 //! nothing but the notices, so all nodes agree.
 //!
 //! A mismatch alone does not say who is wrong. So each disputed block has *accusers*, and *supporters*: its writer, and
-//! the engines that have computed what is stored. Engines count by their names, since a restart changes no device.
+//! the engines that have computed what is stored. Engines count by their names. Their nodes see to it that a device has
+//! only [one vote](super::tenures).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
@@ -16,11 +17,8 @@ use crate::notices::{Condemnation, EngineStart, NoticeSet};
 /// Engines that outvote one.
 const QUORUM: usize = 2;
 
-/// An engine's mismatches count as general if they are with so many writers and nobody has confirmed them, if it was the
-/// first to find so many blocks of unknown writers, or if so many of them are not confirmed.
-const WRITERS_MAX: usize = 3;
+/// An engine is set apart if it was the first to find so many blocks of unknown writers wrong.
 const UNKNOWN_MAX: usize = 16;
-const UNCONFIRMED_MAX: usize = 256;
 
 /// An engine that may not store.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -92,7 +90,7 @@ impl Judgement {
         judgement.suspects = disputes.iter().filter_map(|dispute| dispute.writer.clone()).collect();
         judgement.suspects.extend(judgement.faults.keys().cloned());
         judgement.find_doubted(notices);
-        judgement.find_general_mismatches(&disputes);
+        judgement.find_unexplained_mismatches(&disputes);
         judgement
     }
 
@@ -177,7 +175,8 @@ impl Judgement {
     fn find_faulty_supporters(&mut self, disputes: &[Dispute]) {
         let mut opposed = BTreeMap::<&EngineStart, (BTreeSet<&EndpointId>, u64)>::new();
         for dispute in disputes {
-            for engine in dispute.supporters.iter().chain(&dispute.writer) {
+            let is_outvoted = names(&dispute.accusers).len() >= QUORUM;
+            for engine in dispute.supporters.iter().filter(|_| is_outvoted).chain(&dispute.writer) {
                 let (accusers, last_ms) = opposed.entry(engine).or_default();
                 accusers.extend(names(&dispute.accusers));
                 *last_ms = dispute.last_ms.max(*last_ms);
@@ -215,20 +214,15 @@ impl Judgement {
         }
     }
 
-    fn find_general_mismatches(&mut self, disputes: &[Dispute]) {
-        let mut by_accuser = BTreeMap::<&EngineStart, Vec<&Dispute>>::new();
-        for dispute in disputes {
-            by_accuser.entry(&dispute.accusers[0]).or_default().push(dispute);
+    /// No writer can be stopped then, and the blocks that an engine has not checked yet may be as wrong.
+    fn find_unexplained_mismatches(&mut self, disputes: &[Dispute]) {
+        let mut by_accuser = BTreeMap::<&EngineStart, Vec<u64>>::new();
+        for dispute in disputes.iter().filter(|dispute| dispute.writer.is_none()) {
+            by_accuser.entry(&dispute.accusers[0]).or_default().push(dispute.last_ms);
         }
-        for (engine, found) in by_accuser {
-            let open: Vec<_> = found.iter().filter(|dispute| self.open.contains_key(&dispute.block)).collect();
-            let writers = names(open.iter().filter_map(|dispute| dispute.writer.as_ref()));
-            let unknown = found.iter().filter(|dispute| dispute.writer.is_none()).count();
-            if writers.len() >= WRITERS_MAX || unknown >= UNKNOWN_MAX || open.len() >= UNCONFIRMED_MAX {
-                let reason = format!("it has found {} blocks wrong, which point to no single engine", found.len());
-                let last_ms = found.iter().map(|dispute| dispute.last_ms).max().unwrap_or_default();
-                self.blame(engine, last_ms, Standing::Apart(reason));
-            }
+        for (engine, times) in by_accuser.into_iter().filter(|(_, times)| times.len() >= UNKNOWN_MAX) {
+            let reason = format!("it has found {} blocks wrong, which point to no single engine", times.len());
+            self.blame(engine, times.into_iter().max().unwrap_or_default(), Standing::Apart(reason));
         }
     }
 }

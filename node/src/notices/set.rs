@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use weft_types::codec::{self, DecodeError};
 use weft_types::{BlockHash, Checksum, ContractId, EndpointId, Incarnation, IndexKey, NodeId};
 
+use crate::checked_form::CheckedForm;
+
 /// Most mismatches, matches, doubted and condemned blocks, clears, and blocks of these. Together they fit into a message.
 const MISMATCHES_MAX: usize = 1024;
 const MATCHES_MAX: usize = 4096;
@@ -16,8 +18,7 @@ const CONDEMNED_MAX: usize = 16_384;
 const CLEARS_MAX: usize = 256;
 const CLEARED_MAX: usize = 65_536;
 
-/// Begins the stored form (docs/store-format.md).
-const MAGIC: &[u8] = b"WEFTNOT1";
+const FORM: CheckedForm = CheckedForm { magic: "WEFTNOT1", kind: "notices" };
 
 /// An engine, from one of its starts to its end.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -81,8 +82,12 @@ impl ClearScope {
         self.nodes.is_empty() || self.nodes.contains(node)
     }
 
+    pub(crate) fn is_everything(&self) -> bool {
+        *self == Self::default()
+    }
+
     /// The room that it takes, in blocks.
-    fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.blocks.as_ref().map_or(0, Vec::len) + 4 * self.nodes.len() + self.contracts.len()
     }
 }
@@ -94,7 +99,7 @@ pub struct NoticeSet {
     pub(crate) matches: BTreeSet<Match>,
     pub(crate) doubts: BTreeSet<Doubt>,
     pub(crate) condemnations: BTreeSet<Condemnation>,
-    /// By their numbers, which are microseconds since 1970.
+    /// The newest of the clear log, by their numbers, which are microseconds since 1970.
     pub(crate) clears: BTreeMap<u64, ClearScope>,
 }
 
@@ -126,19 +131,20 @@ impl NoticeSet {
         keep_newest(&mut self.doubts, DOUBTED_MAX, |doubt| doubt.blocks.len() + 16);
         keep_newest(&mut self.condemnations, CONDEMNED_MAX, |_| 1);
         for (number, scope) in other.clears {
-            if scope == ClearScope::default() || !self.clears.contains_key(&number) {
+            if scope.is_everything() || !self.clears.contains_key(&number) {
                 self.clears.insert(number, scope);
             }
         }
         self.widen_old_clears();
     }
 
-    /// Has one clear of everything stand for those that there is no room for. It only affects those who have missed it.
+    /// Has one clear of everything stand for those that there is no room for. It only affects those who have missed it, and
+    /// find it in no clear log.
     fn widen_old_clears(&mut self) {
         let mut size = 0;
         let last = self.clears.iter().rev().enumerate().find(|(newer, (_, scope))| {
             size += scope.size();
-            *newer >= CLEARS_MAX || size > CLEARED_MAX || **scope == ClearScope::default()
+            *newer >= CLEARS_MAX || size > CLEARED_MAX || scope.is_everything()
         });
         if let Some(number) = last.map(|(_, (number, _))| *number) {
             self.clears = self.clears.split_off(&number);
@@ -146,19 +152,26 @@ impl NoticeSet {
         }
     }
 
-    /// The number of that clear. An operator's clear of everything looks the same, and counts as widened once the later
-    /// ones take half of the room.
+    /// The number of that clear. An operator's clear of everything looks the same.
     pub(crate) fn widened_clear(&self) -> Option<u64> {
-        let (number, scope) = self.clears.first_key_value()?;
-        let size: usize = self.clears.values().map(ClearScope::size).sum();
-        let is_crowded = self.clears.len() > CLEARS_MAX / 2 || size > CLEARED_MAX / 2;
-        (is_crowded && *scope == ClearScope::default()).then_some(*number)
+        self.clears.first_key_value().filter(|(_, scope)| scope.is_everything()).map(|(number, _)| *number)
+    }
+
+    /// The checks from this time on, and all doubts and condemnations.
+    pub(crate) fn checks_since(&self, since_ms: u64) -> Self {
+        Self {
+            mismatches: self.mismatches.iter().filter(|one| one.at_ms >= since_ms).cloned().collect(),
+            matches: self.matches.iter().filter(|one| one.at_ms >= since_ms).cloned().collect(),
+            doubts: self.doubts.clone(),
+            condemnations: self.condemnations.clone(),
+            clears: BTreeMap::new(),
+        }
     }
 
     /// The form in files and buckets.
     #[must_use]
     pub fn to_stored(&self) -> Vec<u8> {
-        [MAGIC, &self.digest().to_le_bytes(), &codec::encode(self)].concat()
+        FORM.encode(self)
     }
 
     /// Reads that form.
@@ -166,13 +179,7 @@ impl NoticeSet {
     /// # Errors
     /// The bytes are damaged, or of a later format.
     pub fn from_stored(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let malformed = |reason: &str| DecodeError::Malformed { kind: "notices", reason: reason.to_owned() };
-        let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk);
-        let (checksum, encoded) = parts.ok_or_else(|| malformed("they do not begin with WEFTNOT1"))?;
-        if Checksum::of(encoded).get() != u64::from_le_bytes(*checksum) {
-            return Err(malformed("their checksum is wrong"));
-        }
-        codec::decode(encoded)
+        FORM.decode(bytes)
     }
 }
 

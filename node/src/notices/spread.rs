@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use weft_types::{NodeSpec, control_message, methods};
 
+use super::bucket_copy::BucketCopy;
 use super::{NoticeSet, Notices};
 use crate::object::Objects;
 use crate::other_nodes::OtherNodes;
@@ -74,6 +75,8 @@ pub(crate) struct Spreader {
     /// `None` without `metadata`.
     pub(crate) others: Option<Arc<OtherNodes>>,
     pub(crate) objects: Option<Arc<Objects>>,
+    /// The fingerprint of its cluster; `None` without `metadata`.
+    pub(crate) cluster: Option<u64>,
 }
 
 impl Spreader {
@@ -85,12 +88,14 @@ impl Spreader {
             let asked: FuturesUnordered<_> = nodes.iter().take(CATCH_UP_ASKED).map(|node| self.compare(node)).collect();
             asked.filter_map(std::future::ready).take(CATCH_UP_ANSWERS).count().await
         };
-        _ = timeout(CATCH_UP_WITHIN, async { tokio::join!(of_nodes, self.read_bucket()) }).await;
+        let of_bucket = join_all(self.copies().map(|copy| self.read_bucket(copy)));
+        _ = timeout(CATCH_UP_WITHIN, async { tokio::join!(of_nodes, of_bucket) }).await;
     }
 
     /// Runs until it is dropped.
     pub(crate) async fn run(&self) {
-        tokio::join!(self.keep_sending(), self.keep_comparing(), self.keep_in_bucket());
+        let in_bucket = join_all(self.copies().map(|copy| self.keep_in_bucket(copy)));
+        tokio::join!(self.keep_sending(), self.keep_comparing(), in_bucket);
     }
 
     async fn keep_sending(&self) {
@@ -118,15 +123,20 @@ impl Spreader {
         }
     }
 
+    fn copies(&self) -> impl Iterator<Item = BucketCopy> {
+        [BucketCopy::Checks].into_iter().chain(self.cluster.map(BucketCopy::ClearsOf))
+    }
+
     /// A put may undo that of another node, which then repeats its own.
-    async fn keep_in_bucket(&self) {
+    async fn keep_in_bucket(&self, copy: BucketCopy) {
         let Some(objects) = &self.objects else { return };
         let mut changes = self.notices.follow();
         loop {
-            let stored = self.read_bucket().await;
+            let stored = self.read_bucket(copy).await;
             let all = Arc::clone(&changes.borrow_and_update());
-            if stored.is_some_and(|stored| stored != *all)
-                && let Ok(Err(error)) = timeout(ANSWER_WITHIN, objects.put_notices(all.to_stored())).await
+            if let Some(updated) = stored.and_then(|stored| copy.updated(&stored, &all))
+                && let Ok(Err(error)) =
+                    timeout(ANSWER_WITHIN, objects.put_notices(&copy.name(), updated.to_stored())).await
             {
                 tracing::debug!(error, "cannot write the notices to the bucket");
             }
@@ -136,11 +146,11 @@ impl Spreader {
         }
     }
 
-    /// Adds the bucket's notices, and returns them. Damaged ones count as none, and so are replaced.
-    async fn read_bucket(&self) -> Option<NoticeSet> {
-        let bytes = timeout(ANSWER_WITHIN, self.objects.as_ref()?.notices()).await.ok()?.ok()?;
+    /// Adds the notices of a copy, and returns it. A damaged one counts as empty, and so is replaced.
+    async fn read_bucket(&self, copy: BucketCopy) -> Option<NoticeSet> {
+        let bytes = timeout(ANSWER_WITHIN, self.objects.as_ref()?.notices(&copy.name())).await.ok()?.ok()?;
         let stored = bytes.and_then(|bytes| NoticeSet::from_stored(&bytes).ok()).unwrap_or_default();
-        self.notices.add(stored.clone());
+        self.notices.add(copy.part_of(&stored));
         Some(stored)
     }
 

@@ -8,6 +8,8 @@ use weft_attach::{BLOCKS_PER_MESSAGE_MAX, Back, Frame, Recall, ToEngine, Withdra
 use weft_store::{Arena, DeviceId};
 use weft_types::BlockHash;
 
+use crate::selection::Selection;
+
 pub(super) struct SessionDevice {
     arena: Arc<Arena>,
     id: DeviceId,
@@ -36,6 +38,15 @@ impl SessionDevice {
 
     pub(super) fn back(&self, message: &Back) {
         self.arena.tier().back(self.id, message.owner, &message.blocks);
+    }
+
+    /// As [`Self::back`], for an engine that has been away. It is told to give up the blocks that were cleared meanwhile.
+    pub(super) fn back_again(&self, message: Back, missed: &[Selection]) {
+        let contract = self.arena.contract().id().checksum();
+        let is_cleared = |block: &BlockHash| missed.iter().any(|selection| selection.drops(block, contract));
+        let (cleared, blocks) = message.blocks.into_iter().partition(is_cleared);
+        self.back(&Back { blocks, owner: message.owner });
+        self.arena.tier().dismiss(self.id, cleared);
     }
 
     pub(super) fn withdraw(&self, message: &Withdraw) {

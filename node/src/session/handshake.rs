@@ -197,6 +197,7 @@ async fn let_in(
         shared.engines.insert(spec, id.0, contract, &device);
         shared.contracts.add(contract);
     }
+    shared.healing.note_attached(|| shared.engines.starts());
     let following = shared.events.follow(
         &spec.id,
         key.subscribe(),

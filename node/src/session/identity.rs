@@ -16,7 +16,7 @@ use crate::notices::EngineStart;
 /// What one session has said about its engine.
 pub(super) struct SessionIdentity {
     session: u64,
-    endpoint: EndpointId,
+    pub(super) endpoint: EndpointId,
     contract: ContractId,
     /// That of the contract, with whose revision an heir hashes.
     attached: ModelKey,
@@ -118,6 +118,11 @@ impl SessionIdentity {
                 shared.contracts.use_without_identity(self.contract);
             }
         });
+    }
+
+    /// Whether the engine has loaded or stored in this session.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.first_use.is_completed()
     }
 
     /// Has the engine's blocks listed under this revision.

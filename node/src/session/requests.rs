@@ -124,6 +124,15 @@ impl Engine {
                     }
                     None
                 }
+                // Before its first load or store, an engine only repeats what it has backed earlier.
+                ToNode::Back(message) if !self.identity.is_in_use() => {
+                    // Locked meanwhile, so that a clear which begins now finds the blocks.
+                    let clears = shared.tiers.arenas.recent_clears.lock();
+                    device
+                        .as_ref()
+                        .inspect(|device| device.back_again(message, &clears.missed_by(&self.identity.endpoint)));
+                    None
+                }
                 ToNode::Back(message) => {
                     device.as_ref().inspect(|device| device.back(&message));
                     None

@@ -268,9 +268,10 @@ impl Arena {
         for block in on_devices {
             match keep(&block) {
                 true => cleared.kept += 1,
-                false => cleared.removed += u64::from(self.tier().remove(&block)),
+                false => cleared.removed += u64::from(self.tier().clear_block(&block)),
             }
         }
+        self.tier().dismiss_cleared();
         cleared
     }
 

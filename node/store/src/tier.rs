@@ -552,7 +552,7 @@ impl HostTier {
             match state {
                 State::Free | State::Evicting { .. } => {}
                 _ if keep(&block) => cleared.kept += 1,
-                State::Reserved { .. } | State::Complete(_) => cleared.removed += u64::from(self.remove(&block)),
+                State::Reserved { .. } | State::Complete(_) => cleared.removed += u64::from(self.clear_block(&block)),
             }
         }
         (slots.start < end).then_some(cleared)

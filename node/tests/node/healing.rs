@@ -89,6 +89,29 @@ async fn a_faulty_verifier_is_set_apart_and_removes_nothing() {
 }
 
 #[tokio::test]
+async fn a_pod_that_replaces_another_is_no_second_witness_even_after_a_restart_of_the_daemon() {
+    let fleet = Fleet::new();
+    let ([_first, second, _third], [writer, faulty, b]) = three(&fleet).await;
+    let neighbour = Engine::attach(fleet.host(1), "neighbour").await;
+    faulty.finds_wrong(0).await;
+    b.is_told(|verdicts| verdicts.disputed.len() == 1).await;
+    faulty.client.detach().await;
+    second.drain(DEADLINE).await;
+    let _second = fleet.node(1).await;
+
+    let successor = Engine::attach(fleet.host(1), "successor").await;
+    successor.finds_wrong(0).await;
+    // Its node records checks in their order, and this one counts.
+    store(&b.client, &[hash(20)]).await;
+    successor.finds_wrong(20).await;
+    let told = writer.is_told(|verdicts| verdicts.disputed.contains(&hash(20).name())).await;
+    assert_eq!((&told.wrong[..], &told.standing), (&[][..], &Standing::Trusted));
+
+    neighbour.finds_wrong(0).await;
+    writer.is_told(|verdicts| verdicts.wrong == [hash(0).name()]).await;
+}
+
+#[tokio::test]
 async fn a_node_that_was_down_knows_what_is_wrong_before_it_serves() {
     let fleet = Fleet::new();
     let mut config = fleet.config(0);
@@ -119,8 +142,7 @@ async fn a_node_that_was_down_knows_what_is_wrong_before_it_serves() {
 async fn a_node_alone_remembers_what_is_wrong() {
     let host = Host::new();
     let node = host.node().await;
-    for name in ["a", "b"] {
-        let engine = Engine::attach(&host, name).await;
+    for engine in [Engine::attach(&host, "a").await, Engine::attach(&host, "b").await] {
         store(&engine.client, &prefix(0..1)).await;
         engine.finds_wrong(0).await;
         engine.is_told(|verdicts| !verdicts.wrong.is_empty()).await;

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a world that cannot be built fails the test")]
 
 mod backed;
+mod clears;
 mod copies;
 mod disk;
 mod drives;

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use weft_node::{Clear, ClearForGood, ClearForGoodRequest, ClearRequest, ClearResponse};
+use weft_node::{AskClock, Clear, ClearForGood, ClearForGoodRequest, ClearRequest, ClearResponse};
 use weft_transport::{CallError, RefusalCode};
 use weft_types::{HolderId, HolderKey, NodeId, NodeSpec, OperatorAction, Roster};
 
@@ -29,6 +29,10 @@ use crate::table::Table;
 
 /// Longest wait for a node, which checks every slot at some 50 ns each.
 const CLEAR_WITHIN: Duration = Duration::from_secs(30);
+
+/// Nodes whose clocks number a clear, and the longest wait for them.
+const CLOCKS_ASKED: usize = 3;
+const CLOCK_WITHIN: Duration = Duration::from_secs(1);
 
 /// Most rounds. Under load engines go on storing blocks, so there is always something to drop.
 const ROUNDS_MAX: usize = 4;
@@ -105,8 +109,7 @@ pub(crate) async fn run(args: &ClearArgs) -> anyhow::Result<()> {
                 blocks: scope.blocks.clone(),
                 pins: (!force).then_some(as_of),
             };
-            let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            let number = u64::try_from(since.as_micros()).unwrap_or(u64::MAX);
+            let number = new_number(cluster, &roster).await;
             let parts = in_parts(&ClearForGoodRequest { number, nodes: only, request });
             let has_older = Cell::new(false);
             let answers = in_rounds(&scope.nodes, |node| clear(cluster, node, &parts, &has_older)).await;
@@ -130,6 +133,17 @@ pub(crate) async fn run(args: &ClearArgs) -> anyhow::Result<()> {
         bail!("these nodes may still have some of the blocks; run the command again:\n  {}", failed.join("\n  "));
     }
     Ok(())
+}
+
+/// The time in microseconds, by which nodes let the oldest clears expire. It is the median of the clocks of a few nodes, since
+/// this host's may be far off.
+async fn new_number(cluster: &Cluster, roster: &Roster) -> u64 {
+    let ask = async |node| cluster.fabric.call::<AskClock>(&target(node), &(), CLOCK_WITHIN).await.ok();
+    let clocks = join_all(roster.nodes.values().take(CLOCKS_ASKED).map(ask)).await;
+    let mut times: Vec<_> = clocks.into_iter().flatten().map(|clock| clock.now).collect();
+    times.sort_unstable();
+    let now = times.get(times.len().saturating_sub(1) / 2).copied().unwrap_or_else(SystemTime::now);
+    u64::try_from(now.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Nodes that are not in the roster although engines that are attached to them are.

@@ -109,6 +109,15 @@ fn a_replaced_pod_does_not_outvote_a_majority() {
 }
 
 #[test]
+fn a_verdict_on_an_engine_ends_with_its_checks_and_one_on_a_block_stays() {
+    let mut trial = Trial::default();
+    trial.mismatch("a", 1, "f").mismatch("b", 1, "f").doubt("f", 2);
+    trial.0.condemnations = Judgement::of(&trial.0).condemnations;
+    let later = Trial(trial.0.checks_since(2));
+    assert_eq!((later.told("c"), later.faults()), ([vec![1], vec![], vec![]], vec![]));
+}
+
+#[test]
 fn an_unknown_writer_has_no_vote_until_it_checks() {
     let mut trial = Trial::default();
     assert!(trial.mismatch("a", 1, "").matches("f", 1).faults().is_empty());
@@ -121,7 +130,7 @@ fn general_mismatches_end_the_sharing() {
     split.mismatch("c", 1, "a").mismatch("d", 1, "a").matches("b", 1);
     assert_eq!(split.faults(), ["a apart", "b apart", "c apart", "d apart"]);
     let mut alone = Trial::default();
-    assert_eq!(alone.mismatch("f", 1, "a").mismatch("f", 2, "b").mismatch("f", 3, "c").faults(), ["f apart"]);
+    assert!(alone.mismatch("a", 1, "f").mismatch("a", 2, "g").mismatch("a", 3, "h").faults().is_empty());
     let mut inherited = Trial::default();
     for number in 0..16 {
         assert!(inherited.faults().is_empty());

@@ -34,7 +34,7 @@ fn node() -> Arc<Shared> {
     Arc::new(Shared {
         descriptions: Arc::new(Descriptions::within(0)),
         heirs: Heirs::open(state_dir, Arc::clone(&contracts), tiers.clone(), None),
-        healing: Healing::start(Notices::open(state_dir), tiers.clone(), None, &tasks),
+        healing: Healing::start(state_dir, Notices::open(state_dir), tiers.clone(), None, &tasks),
         conversations: Arc::default(),
         accounting: Accounting::new(
             "node".parse().unwrap(),

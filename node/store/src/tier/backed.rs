@@ -44,6 +44,8 @@ pub(super) struct Devices {
     blocks: HashTable<Backed>,
     /// Those that have not answered a recall, and are not asked until they send something.
     silent: u64,
+    /// Blocks that a running clear has removed, with the devices that backed them.
+    cleared: Vec<(BlockHash, u64)>,
 }
 
 struct Device {
@@ -242,6 +244,31 @@ impl HostTier {
             (self.devices.each[&device].recall)(blocks);
         }
         expected
+    }
+
+    /// [Removes](HostTier::remove) a block for a clear, which has to end with [`HostTier::dismiss_cleared`].
+    pub(crate) fn clear_block(&mut self, block: &BlockHash) -> bool {
+        if let Some(backed) = self.devices.get(block) {
+            self.devices.cleared.push((*block, backed.devices));
+        }
+        self.remove(block)
+    }
+
+    /// [Dismisses](HostTier::dismiss) the blocks that a clear has removed.
+    pub(crate) fn dismiss_cleared(&mut self) {
+        let cleared = std::mem::take(&mut self.devices.cleared);
+        for device in self.devices.each.keys() {
+            let own = cleared.iter().filter(|(_, devices)| devices & device.0 != 0);
+            self.dismiss(*device, own.map(|(block, _)| *block).collect());
+        }
+    }
+
+    /// Has a device give up blocks that the tier does not list for it, or it would back them again at the next daemon. They
+    /// are recalled, and their write-back is declined.
+    pub fn dismiss(&self, device: DeviceId, blocks: Vec<BlockHash>) {
+        if let Some(device) = self.devices.each.get(&device).filter(|_| !blocks.is_empty()) {
+            (device.recall)(blocks);
+        }
     }
 
     /// Whether a block is only on a device, whose engine answers.

@@ -23,6 +23,12 @@ impl LeasedKeys {
         self.0.is_empty()
     }
 
+    /// Number of pinned blocks.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
     /// Whether a lease pins this block.
     #[must_use]
     pub fn contains(&self, key: &IndexKey) -> bool {

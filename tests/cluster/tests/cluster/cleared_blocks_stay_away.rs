@@ -78,7 +78,7 @@ impl Fleet {
         self.of_tokens((number << 16..).take(64 * BLOCKS), args);
     }
 
-    /// Clears so many blocks, which nobody has, that all earlier clears are widened.
+    /// Clears so many blocks, which nobody has, that the notices no longer hold the earlier clears.
     fn overflow_clears(&self) {
         for number in 0..16 {
             self.of_tokens(std::iter::repeat_n(number, 64 * 4095), &["clear", "--yes"]);
@@ -86,10 +86,14 @@ impl Fleet {
     }
 
     fn add_bucket(&mut self, node: u8) {
+        let url = format!("file://{}/bucket", self.cluster.state().display());
+        self.restart_with(node, &format!("object = {{ url = \"{url}\", size = \"1GiB\" }}"));
+    }
+
+    fn restart_with(&mut self, node: u8, setting: &str) {
         let file = self.cluster.state().join(format!("config/node-{node}.toml"));
         let config = fs::read_to_string(&file).unwrap();
-        let url = format!("file://{}/bucket", self.cluster.state().display());
-        fs::write(file, format!("{config}\n[object]\nurl = \"{url}\"\nsize = \"1GiB\"\n")).unwrap();
+        fs::write(file, format!("{setting}\n{config}")).unwrap();
         self.cluster.kill_and_wait(&format!("node-{node}")).unwrap();
         self.start_node(node, "open");
     }
@@ -141,6 +145,7 @@ fn an_old_clear_of_one_node_takes_nothing_from_the_others() {
 #[test]
 fn a_node_that_has_missed_too_many_clears_loses_its_own_blocks_but_not_the_bucket() {
     let mut fleet = Fleet::start();
+    fleet.restart_with(1, "clear_log = \"64KiB\"");
     fleet.add_bucket(2);
     let _keeps_the_model_known = fleet.engine(1);
     fleet.store(2, [1]);
@@ -154,6 +159,7 @@ fn a_node_that_has_missed_too_many_clears_loses_its_own_blocks_but_not_the_bucke
     let is_empty = || fleet.metric(2, "weft_node_blocks{tier=\"disk\"}") == 0;
     await_that("it has dropped its own blocks", || Ok(is_empty().then_some(()))).unwrap();
     assert_eq!(fleet.metric(2, "weft_node_object_held_blocks"), BLOCKS as u64);
+    fleet.await_metric(2, "weft_node_behind_clears_timestamp_seconds", 1);
 }
 
 #[test]
