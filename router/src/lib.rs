@@ -37,6 +37,7 @@ mod cors;
 mod exchange;
 mod explain;
 mod ext_proc;
+mod faulty_engines;
 mod gateway;
 mod health;
 mod hub;

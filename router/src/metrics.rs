@@ -61,7 +61,8 @@ metrics! {
         /// Known endpoints, by state. full, late: others are preferred; unheard: it has not listed its models yet;
         /// failing: it fails requests, but still gets them, since no other endpoint serves its model; out: it fails
         /// probes or requests, and gets none; asleep: vLLM sleeps; paused: by an operator; unready: its pod is
-        /// terminating or not ready; replaced: another engine has its address.
+        /// terminating or not ready; replaced: another engine has its address; faulty: it computes wrong KV, and others are
+        /// preferred.
         endpoints: IntGaugeVec("weft_router_endpoints"; "state"),
         /// Pods that were given weft and are ready, but whose engine has not attached to a node. One counts if it is in
         /// a Service of engines, or if no such pod of its namespace has attached.

@@ -37,14 +37,16 @@ use crate::config::{Config, HealthConfig};
 use crate::cors::Cors;
 use crate::explain::Explain;
 use crate::gateway::{Gateway, Lines, Quarantine};
-use crate::health;
 use crate::metrics::{Metrics, ShownAnswers};
 use crate::traces::Traces;
+use crate::{faulty_engines, health};
 
 /// The parts of a router, before it serves.
 pub(super) struct Built {
     pub(super) gateway: Arc<Gateway>,
     engines: Engines,
+    /// `None` without `metadata`.
+    nodes: Option<Nodes>,
     key_file: Option<KeyFile>,
     trust: Option<Arc<Trust>>,
     pub(super) tls: Option<Arc<ServerTls>>,
@@ -161,7 +163,7 @@ impl Built {
         let there = Arc::downgrade(&gateway);
         let endpoints = move || there.upgrade().map(|gateway| gateway.endpoints()).unwrap_or_default();
         ShownAnswers::register(Box::new(endpoints), &telemetry.registry);
-        Ok(Self { gateway, engines, key_file, trust, tls, gateway_ca, probe_path, loading })
+        Ok(Self { gateway, engines, nodes: metadata.map(nodes), key_file, trust, tls, gateway_ca, probe_path, loading })
     }
 
     /// Starts the background tasks, which run until `stop`. Returns the one that loads tokenizers.
@@ -171,7 +173,7 @@ impl Built {
         follower: Option<Follower>,
         stop: &CancellationToken,
     ) -> JoinHandle<Result<(), BindError>> {
-        let Self { gateway, engines, key_file, trust, tls, gateway_ca, probe_path, loading } = self;
+        let Self { gateway, engines, nodes, key_file, trust, tls, gateway_ca, probe_path, loading } = self;
         let callers = Arc::clone(&gateway.callers);
         let faults = Arc::clone(&gateway.faults);
         if let Some(follower) = &follower {
@@ -190,6 +192,9 @@ impl Built {
         }
         let accounting = Arc::clone(&gateway.accounting);
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move { accounting.follow().await }));
+        if let Some(nodes) = nodes {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(faulty_engines::follow(Arc::clone(&gateway), nodes)));
+        }
         let served = Arc::clone(&gateway);
         let pass_on = move |models| served.use_models(models);
         tokio::spawn(stop.clone().run_until_cancelled_owned(engines.run(pass_on)));

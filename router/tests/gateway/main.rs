@@ -18,6 +18,7 @@ mod engine;
 mod explain;
 mod ext_proc;
 mod failure;
+mod faulty_engines;
 mod hold;
 mod hub;
 mod keys;

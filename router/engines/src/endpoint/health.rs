@@ -93,6 +93,8 @@ pub(super) struct Health {
     sleep: Sleep,
     /// Its pod is terminating, or fails its readiness probe.
     is_unready: bool,
+    /// Verification has found it at fault.
+    is_faulty: bool,
     /// Another engine has its address.
     is_replaced: bool,
     listing: Listing,

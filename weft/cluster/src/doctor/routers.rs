@@ -120,7 +120,7 @@ fn of_answers(answers: &[(SocketAddr, RouterReport)]) -> [Finding; OF_ANSWERS.le
         "for `out`, `failing`, `full` and `late`, see the logs of the router and the engine. `unheard`: the engine has \
          not listed its models; check its URL, and whether it needs an API key (`engine_key_file`). `paused`: an \
          operator has to resume it. `asleep`: wake the engine with `POST /wake_up`. `unready`: see its pod. \
-         `replaced`: another engine has its address; check its URL",
+         `replaced`: another engine has its address; check its URL. `faulty`: it computes wrong KV; test its devices",
     );
 
     let old = reported(&|router, RouterReport { index_age, .. }| {

@@ -4,7 +4,8 @@
 //! A request goes to the engines of its model that are the most eligible. No cached prefix and no short queue makes up for
 //! a lower class. Whether an engine's node runs does not count.
 //!
-//! That an engine is full, failing or late is only inferred from requests, which may be the cause themselves. So half of the
+//! That an engine is full, failing or late is only inferred from requests, which may be the cause themselves, and that it is
+//! faulty from the votes of other engines. So half of the
 //! engines always stay in use despite that, as with Envoy's panic threshold: the others could not take all the load.
 
 use std::time::{Duration, Instant};
@@ -23,6 +24,8 @@ pub enum Eligibility {
     Failing,
     /// A request may wait there for ever.
     Late,
+    /// Verification has found it at fault, so its responses may be wrong.
+    Faulty,
     /// It says that its scheduler is paused.
     Paused,
     /// Its pod is terminating, or fails its readiness probe.
@@ -53,6 +56,8 @@ impl Health {
             Eligibility::Unready
         } else if self.sleep == Sleep::SchedulerPaused {
             Eligibility::Paused
+        } else if self.is_faulty {
+            Eligibility::Faulty
         } else if lasts(self.late_until) || self.is_overdue(now) {
             Eligibility::Late
         } else if lasts(self.track_record.failing_until) {
@@ -109,6 +114,11 @@ impl Endpoint {
     /// Whether its pod starts or terminates, so that failures are no news.
     pub fn is_unready(&self) -> bool {
         self.health.lock().is_unready
+    }
+
+    /// Records whether verification has found it at fault. Returns whether that is new.
+    pub fn set_faulty(&self, is_faulty: bool) -> bool {
+        std::mem::replace(&mut self.health.lock().is_faulty, is_faulty) != is_faulty
     }
 
     /// Records whether another engine has its address.
@@ -172,10 +182,10 @@ impl Cutoff {
     }
 
     fn of_part(by_class: &[usize]) -> Eligibility {
-        use Eligibility::{Failing, Full, Good, Late, Paused, Unready};
+        use Eligibility::{Failing, Faulty, Full, Good, Late, Paused, Unready};
         let up_to = |class: Eligibility| by_class[..=class as usize].iter().sum::<usize>();
-        let least = Self::least_in_use(up_to(Late));
-        [Good, Full, Failing, Late, Paused].into_iter().find(|class| up_to(*class) >= least).unwrap_or(Unready)
+        let least = Self::least_in_use(up_to(Faulty));
+        [Good, Full, Failing, Late, Faulty, Paused].into_iter().find(|class| up_to(*class) >= least).unwrap_or(Unready)
     }
 
     fn part(role: PrefillRole) -> usize {

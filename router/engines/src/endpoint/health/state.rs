@@ -16,6 +16,8 @@ pub enum State {
     Late,
     /// It fails far more requests than others, which are preferred; or it fails all, and too few others are left.
     Failing,
+    /// Verification has found it at fault: others are preferred.
+    Faulty,
     /// Its pod is terminating or not ready: it gets requests only if no other endpoint can.
     Unready,
     /// It was put to sleep, and gets no requests.
@@ -32,11 +34,12 @@ pub enum State {
 
 impl State {
     /// All states, in the order in which they are declared.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Healthy,
         Self::Full,
         Self::Late,
         Self::Failing,
+        Self::Faulty,
         Self::Unready,
         Self::Asleep,
         Self::Unheard,
@@ -52,6 +55,7 @@ impl State {
             Self::Full => "full",
             Self::Late => "late",
             Self::Failing => "failing",
+            Self::Faulty => "faulty",
             Self::Unready => "unready",
             Self::Asleep => "asleep",
             Self::Unheard => "unheard",
@@ -73,6 +77,7 @@ impl Endpoint {
             Eligibility::Barred if health.sleep == Sleep::Asleep => State::Asleep,
             Eligibility::Barred => State::Unheard,
             Eligibility::Unready => State::Unready,
+            Eligibility::Faulty => State::Faulty,
             _ if health.errors >= Self::ERRORS_MAX => State::Failing,
             Eligibility::Failing => State::Failing,
             Eligibility::Late | Eligibility::Paused => State::Late,
