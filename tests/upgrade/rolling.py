@@ -14,6 +14,7 @@ import sys
 import tempfile
 import time
 
+from cleared import Cleared
 from cluster import Cluster, Ended, Failed, await_that
 from load import Load
 from releases import RELEASES, built
@@ -65,19 +66,27 @@ class Rolling:
         self.stored.add_pins(old)
         self.stored.add_values()
         self.stored.add_blocks(old, CHATS, prompts=6)
+        cleared = Cleared(self.stored, old, "node-1", PROBES["node-1"])
+        cleared.clear()
+        cleared.check()
         self.stored.check_blocks(PROBES)
         self.stored.describe(old)
 
     def replace(self, load: Load, name: str, release: str, others: list[str]) -> None:
         """Replaces a process, and checks everything. The `others` are stopped before, and started again after it."""
+        cleared = Cleared(self.stored, self.binaries[release], name, PROBES[name]) if name in NODES else None
         began = time.monotonic()
         self.cluster.stop(*others, name)
+        if cleared:
+            cleared.clear()
         self.releases[name] = release
         self.cluster.start(self.binaries[release], name)
         for other in others:
             self.cluster.launch(self.binaries[self.releases[other]], other)
         self.cluster.await_ready(*others)
         took = time.monotonic() - began
+        if cleared:
+            cleared.check()
         if name in MEMBERS:
             self.lead_in_turns(release)
         self.same_directory()
