@@ -13,7 +13,7 @@
 //! A block that was found in a lower tier before that is being written to host memory by the time this is cleared.
 //! After that, none is found.
 //!
-//! What is not there now has the clear later: an engine when it returns, and a host or drive from the [log](log).
+//! What is not there now has the clear later: an engine when it returns, and a host or drive from the [clear log](self::log).
 
 mod batch;
 mod exchange;
@@ -214,8 +214,8 @@ pub(crate) fn drop_blocks(
     drop((taking, descent));
 
     let left = until.saturating_duration_since(Instant::now());
-    let unsettled = match &tiers.disk {
-        Some(disk) if !stores.is_empty() && !(disk.settled(&stores, left) && is_alone) => Some(Unsettled::TooSlow),
+    let unsettled = match tiers.disk.as_ref().filter(|_| !stores.is_empty()) {
+        Some(disk) if !disk.settled(&stores, left) || !is_alone => Some(Unsettled::TooSlow),
         _ => (stores.len() < meant().count()).then_some(Unsettled::NotOpen),
     };
     let removed = each.iter().map(|cleared| cleared.removed).sum();
