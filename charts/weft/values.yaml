@@ -154,7 +154,7 @@ node:
   cpu: "2"
   # Folder of the host for the daemon's socket. Engines mount this folder.
   socketDir: /run/weft
-  # Folder of the host for the daemon's boot counter, which has to survive the pod.
+  # Folder of the host for the daemon's state, which has to survive the pod. Clears take up to 512 MiB of it.
   stateDir: /var/lib/weft
   # User ids whose engines may connect, besides root, the daemon's own user (65532) and injected pods, such as `[1000]`.
   allowUids: []

@@ -79,6 +79,7 @@ CASES = {
         ([series("weft_node_checksum_failures_total", "0x10 1x60", source="host", **POD)],
          [series("weft_node_checksum_failures_total", "1x60", source="host", **POD), series("weft_node_checksum_failures_total", "0x10 1x60", source="disk", **POD)], "15m", {"source": "host", **POD}),
     "WeftVerificationFailed": ([series("weft_node_mismatched_engines", "0x10 1x10", **POD)], [series("weft_node_mismatched_engines", "1x10 0x10", **POD)], "11m", POD),
+    "WeftBehindClears": (*([series("weft_node_behind_clears_timestamp_seconds", at, **POD)] for at in ("0x60 3600x20", "60x80")), "70m", POD),
     "WeftNonFiniteKv": (*([series("weft_node_non_finite_blocks_total", blocks, **POD)] for blocks in ("0x10 1x60", "1x60")), "15m", POD),
     "WeftReplicasApart": (*([series("weft_node_engine_cache_id", "7x90", model="m", pod="a"), series("weft_node_engine_cache_id", "8x90", model="other", pod="a"),
                              series("weft_node_engine_cache_id", other, model="m", pod="b")] for other in ("9x90", "9x40 7x50")), "70m", {"model": "m"}),

@@ -141,6 +141,13 @@ groups:
           summary: Cached blocks differ from what an engine computes
           description: '{{ $value | printf "%.0f" }} engines at this node compute other KV than is cached. `weft doctor` shows who is at fault.'
           runbook_url: docs/runbooks/WeftVerificationFailed.md
+      - alert: WeftBehindClears
+        expr: weft_node_behind_clears_timestamp_seconds > 0 and time() - weft_node_behind_clears_timestamp_seconds < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: A host has lost its cache to clears that it had missed
+          description: 'Its memory or one of its drives has missed more clears than the nodes keep, and has dropped all its blocks.'
+          runbook_url: docs/runbooks/WeftBehindClears.md
       - alert: WeftNonFiniteKv
         expr: increase(weft_node_non_finite_blocks_total[15m]) > 0
         labels: {severity: warning}
@@ -316,7 +323,7 @@ groups:
           description: Routers were running within the last day. Now they are down, or Prometheus does not find them.
           runbook_url: docs/runbooks/WeftNoRouters.md
       - alert: WeftNoEngines
-        expr: sum by (namespace) (weft_router_endpoints{state=~"healthy|full|late|failing|unready"}) == 0
+        expr: sum by (namespace) (weft_router_endpoints{state=~"healthy|full|late|failing|faulty|unready"}) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
