@@ -1,10 +1,11 @@
-//! HTTP GET requests for probes, metrics and clocks.
+//! HTTP requests for probes, metrics, clocks and single prompts.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty};
+use http_body_util::{BodyExt, Full};
+use hyper::Request;
 use hyper::http::response::Parts;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
@@ -19,6 +20,15 @@ const WITHIN: Duration = Duration::from_secs(5);
 pub(crate) async fn get(url: &str) -> Result<(u16, String)> {
     let (parts, text) = ask(url).await?;
     Ok((parts.status.as_u16(), text))
+}
+
+/// Posts JSON, and returns the status.
+///
+/// # Errors
+/// No answer in time.
+pub(crate) async fn post(url: &str, body: &serde_json::Value) -> Result<u16> {
+    let request = Request::post(url).header("content-type", "application/json").body(body.to_string().into())?;
+    Ok(send(request).await?.0.status.as_u16())
 }
 
 /// Sum of all series of a metric that begin with `series`; 0 if there are none.
@@ -42,9 +52,14 @@ pub(crate) async fn clock(url: &str) -> Result<f64> {
 }
 
 async fn ask(url: &str) -> Result<(Parts, String)> {
+    send(Request::get(url).body(Full::default())?).await
+}
+
+async fn send(request: Request<Full<Bytes>>) -> Result<(Parts, String)> {
+    let url = request.uri().clone();
     let exchange = async {
-        let client: Client<_, Empty<Bytes>> = Client::builder(TokioExecutor::new()).build_http();
-        let (parts, body) = client.get(url.parse()?).await?.into_parts();
+        let client = Client::builder(TokioExecutor::new()).build_http();
+        let (parts, body) = client.request(request).await?.into_parts();
         let body = body.collect().await?.to_bytes();
         Ok((parts, String::from_utf8_lossy(&body).into_owned()))
     };

@@ -7,6 +7,7 @@
 //!                             └─ disks: full, failing, with flipped bits, lost
 //!          Load: weft bench trace ─► Balancer ─► routers ─► engines, which compare every byte they load
 //!          Operators ─► metadata: budgets, leases; every call is recorded
+//!          Clears ─► nodes: prompts that must stay away
 //!            └─► once all is mended: the state of every member ─► Verdict ─► Report, picture
 //! ```
 //! Nothing may fail: every request is answered except those that a router or an engine was answering when it was
@@ -17,6 +18,7 @@
 //! - power cuts of a member, and devices that lose synced data: `make crash`; thousands of event orders: `make sim`.
 
 mod balancer;
+mod clears;
 mod clock;
 mod disk;
 pub mod fault;

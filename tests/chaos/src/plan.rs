@@ -184,6 +184,8 @@ impl Plan {
                 "identity": identity()?,
                 // A short interval, so that comparisons also happen during faults in a short run.
                 "anti_entropy": "5s",
+                // Four clears, so that some faults outlast the log.
+                "clear_log": "16KiB",
             }),
             Place::Engine(number) => json!({
                 "endpoint": name,

@@ -111,6 +111,7 @@ impl Soak {
             seen: world.all_seen().await?,
             histories: None,
             lacking,
+            returned: Vec::new(),
             ended: std::mem::take(&mut world.ended),
             requests,
         };

@@ -4,11 +4,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use tokio::time::{Instant, sleep_until};
 use weft_metadata_client::MetadataClient;
 
 use crate::balancer::Balancer;
+use crate::clears::Clears;
 use crate::fault::Kind;
 use crate::group::Group;
 use crate::load::{Load, unix_now};
@@ -24,6 +25,9 @@ const OPERATORS: usize = 3;
 
 /// Requests per second: what simulated engines of a debug build achieve on two busy cores.
 const RATE: f64 = 5.0;
+
+/// In a shorter storm, faults may foil every clear.
+const CLEARS_WITHIN: Duration = Duration::from_secs(60);
 
 /// Settings of a storm.
 #[derive(Debug)]
@@ -68,6 +72,7 @@ impl Storm {
         let clients: Vec<MetadataClient> =
             (1..=OPERATORS).map(|number| group.client(&format!("operator-{number}"))).collect::<Result<_>>()?;
         let operators = Operators::start(clients, self.seed);
+        let clears = Clears::start(self.weft.clone(), world.plan())?;
 
         let mut happened = run_schedule(&mut world, &load, &events, start, &progress).await?;
         progress("all is mended: reading back what operators were told");
@@ -81,12 +86,16 @@ impl Storm {
         progress("all is mended: waiting for the last answers");
         let wanted = load.requests;
         let requests = load.finish().await?;
+        let (cleared, returned) = clears.finish().await?;
+        progress(&format!("clears have dropped {cleared} blocks"));
+        ensure!(cleared > 0 || self.span < CLEARS_WITHIN, "no clear has dropped a block");
         world.reap();
         let evidence = Evidence {
             wanted,
             seen: world.all_seen().await?,
             histories: Some(finished.histories),
             lacking: group.lacking().await?,
+            returned,
             ended: std::mem::take(&mut world.ended),
             requests,
         };

@@ -27,6 +27,8 @@ pub(crate) struct Evidence {
     pub(crate) histories: Option<Histories>,
     /// Nodes and engines that are missing from the final roster.
     pub(crate) lacking: Vec<String>,
+    /// Cleared blocks that nodes have in the end.
+    pub(crate) returned: Vec<String>,
     /// Processes that ended by themselves, with the faults at that time.
     pub(crate) ended: Vec<String>,
 }
@@ -107,6 +109,7 @@ impl Verdict {
             verdict.judge(histories);
         }
         verdict.failures.extend(evidence.lacking.iter().map(|name| format!("{name} is not in the roster in the end")));
+        verdict.failures.extend(evidence.returned.iter().cloned());
         verdict.failures.extend(evidence.ended.iter().map(|what| format!("ended by itself: {what}")));
         verdict
     }
@@ -180,6 +183,7 @@ mod tests {
             seen: Seen::default(),
             histories: Some([("a".parse().unwrap(), history)].into()),
             lacking: vec![],
+            returned: vec![],
             ended: vec![],
         }
     }
@@ -224,6 +228,7 @@ mod tests {
                 "1 requests failed: status",
             ),
             (Evidence { lacking: vec!["node-2".to_owned()], ..good() }, "node-2 is not in the roster"),
+            (Evidence { returned: vec!["node-1/disk has".to_owned()], ..good() }, "node-1/disk has"),
             (Evidence { ended: vec!["node-1: exit 1".to_owned()], ..good() }, "ended by itself: node-1"),
             (
                 Evidence { histories: Some(Histories::new()), ..good() },
