@@ -106,7 +106,8 @@ class Healing(Fleet):
         for wrong, bound in enumerate((24, 40, 32)):
             with self.subTest(wrong_third=wrong):
                 self.setUp()
-                faulty, first, second = self.three("llama_deep")
+                # At one node: an engine that has measured a tiny model does not wait for a peer.
+                faulty, first, second = (self.engine("llama_deep", weft=DEFAULT) for _ in range(3))
                 faulty.call(damage, -2.0)
                 writer, prefix = self.engine("llama_deep"), []
                 for third in range(3):
