@@ -40,7 +40,7 @@ use crate::arenas::balance;
 use crate::at_rest;
 use crate::attached_engines::AttachedEngines;
 use crate::boot::Boot;
-use crate::clear::DriveGate;
+use crate::clear::{Clears, DriveGate};
 use crate::collectors::{Disputes, Failures, Holdings, LimitsReached};
 use crate::config::Config;
 use crate::descriptions::Descriptions;
@@ -64,6 +64,9 @@ const SESSIONS_MAX: usize = 256;
 /// Longest time until engines have attached again after a restart: they retry every two seconds.
 const RETURN_WITHIN: Duration = Duration::from_millis(2500);
 
+/// Longest time that a stop spends on recording which clears its tiers have had. That usually takes none.
+const MARKS_WITHIN: Duration = Duration::from_secs(2);
+
 /// Without a `fetch_deadline`, a fetch ends when no block has arrived for so long.
 const STALL: Duration = Duration::from_secs(2);
 
@@ -77,6 +80,7 @@ pub struct Node {
     resp: Option<SocketAddr>,
     /// `None` without `metadata`.
     clustered: Option<Clustered>,
+    clears: Arc<Clears>,
     tasks: TaskTracker,
     _boot: Boot,
 }
@@ -215,7 +219,17 @@ impl Node {
         tasks.tracker.spawn(accept(Arc::clone(&shared), listener, told.caught_up, tasks.tracker.clone()));
         starting.disarm();
         tracing::info!(node = %shared.node, socket = %config.socket.display(), admin = %admin.addr(), "node serves");
-        Ok(Self { shared, socket: config.socket, admin, fabric, resp, clustered, tasks: tasks.tracker, _boot: boot })
+        Ok(Self {
+            shared,
+            socket: config.socket,
+            admin,
+            fabric,
+            resp,
+            clustered,
+            clears: told.clears,
+            tasks: tasks.tracker,
+            _boot: boot,
+        })
     }
 
     /// The node's name.
@@ -270,6 +284,7 @@ impl Node {
         if let Some(clustered) = &self.clustered {
             clustered.leave(within).await;
         }
+        _ = tokio::time::timeout(within.min(MARKS_WITHIN), self.clears.finish()).await;
         let Tiers { arenas, disk, .. } = &self.shared.tiers;
         if let Some(disk) = disk {
             disk.save_at_stop(arenas.ending(), within);

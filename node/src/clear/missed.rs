@@ -182,6 +182,12 @@ impl Clears {
         }
     }
 
+    /// Brings the marks up to date as the node stops, or its next start would repeat the last clears.
+    pub(crate) async fn finish(self: &Arc<Self>) {
+        self.repeat().await;
+        self.save_marks().await;
+    }
+
     async fn repeat_in(self: &Arc<Self>, reach: &Reach, mut numbers: Vec<u64>) -> bool {
         let until = Instant::now() + LEASES_WITHIN;
         while !numbers.is_empty() {

@@ -238,6 +238,10 @@ fn write_log(config: &Config, chats: u32) {
         let stored = [b"WEFTCLR1", &Checksum::of(&scope).get().to_le_bytes(), &scope[..]].concat();
         fs::write(folder.join((chat + 1).to_string()), stored).unwrap();
     }
+    for folder in config.disk.as_ref().unwrap().path.iter().chain([&config.state_dir]) {
+        fs::create_dir_all(folder).unwrap();
+        fs::write(folder.join("cleared.json"), format!(r#"{{"through":{chats},"later":[]}}"#)).unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -250,7 +254,13 @@ async fn a_host_that_was_away_for_a_week_keeps_its_other_blocks() {
     site.stop(1).await;
     write_log(&site.configs[0], 7 * 24 * 60);
     site.start(0).await;
-    site.start(1).await;
+    let telemetry = Telemetry::for_tests();
+    let node = Node::bind(site.configs[1].clone(), &telemetry).await.unwrap();
+    // Without optimisation, this takes longer than `eventually` waits.
+    while metric(&telemetry, "weft_node_disk_phase", "opening") == 1.0 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    site.running[1] = Some((node, telemetry));
     assert_eq!((site.held(1).await, site.is_behind(1)), ([2].into(), false));
 }
 
