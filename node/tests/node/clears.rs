@@ -9,14 +9,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use weft_node::{ClearForGood, ClearForGoodRequest, ClearRequest, Config, Holds, HoldsRequest, Node, Presence};
+use weft_node::{
+    ClearForGood, ClearForGoodRequest, ClearRequest, Config, DiskConfig, Holds, HoldsRequest, Node, Presence,
+};
 use weft_node_client::{NodeClient, Profile};
 use weft_service::telemetry::Telemetry;
 use weft_transport::{Fabric, Identity, Metrics, Target};
 use weft_types::rpc::Method;
 use weft_types::{BlockHash, ByteSize, Checksum, NodeId, Role};
 
-use crate::disk::{settle, with_disk};
+use crate::disk::settle;
 use crate::fleet::Fleet;
 use crate::world::{DEADLINE, eventually, metric, prefix, store};
 
@@ -41,6 +43,12 @@ fn prompt(number: u32) -> Vec<BlockHash> {
     prefix(4 * number..4 * (number + 1))
 }
 
+/// Each start begins a segment, so the drive has enough of them to evict nothing.
+fn set_drive(config: &mut Config, folder: PathBuf) {
+    config.host_memory = ByteSize::from_mib(2);
+    config.disk = Some(DiskConfig::new(folder, ByteSize::from_mib(128)));
+}
+
 impl Site {
     fn new(change: impl Fn(&mut Config)) -> Self {
         let fleet = Fleet::new();
@@ -51,7 +59,7 @@ impl Site {
             Fabric::bind("127.0.0.1:0".parse().unwrap(), weft_transport::Profile::Control, &identity, metrics);
         let configs = [0, 1, 2].map(|node| {
             let mut config = fleet.config(node);
-            with_disk(fleet.path(node).join("drive"))(&mut config);
+            set_drive(&mut config, fleet.path(node).join("drive"));
             config.drain.within = Duration::ZERO;
             change(&mut config);
             config
@@ -88,7 +96,7 @@ impl Site {
         let before = self.configs[node].disk.as_ref().unwrap().path.iter().next().unwrap().clone();
         let after = self.fleet.path(node).join(name);
         fs::rename(before, &after).unwrap();
-        with_disk(after)(&mut self.configs[node]);
+        set_drive(&mut self.configs[node], after);
     }
 
     async fn call<M: Method>(&self, node: usize, request: &M::Request) -> M::Response {
