@@ -265,7 +265,7 @@ async fn a_host_that_was_away_for_a_week_keeps_its_other_blocks() {
     let telemetry = Telemetry::for_tests();
     let node = Node::bind(site.configs[1].clone(), &telemetry).await.unwrap();
     // Without optimisation, this takes longer than `eventually` waits.
-    while metric(&telemetry, "weft_node_disk_phase", "opening") == 1.0 {
+    while ["opening", "hangs"].iter().any(|phase| metric(&telemetry, "weft_node_disk_phase", phase) == 1.0) {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     site.running[1] = Some((node, telemetry));
