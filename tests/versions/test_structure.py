@@ -21,7 +21,7 @@ USES = {
     "identity": {"internals", "names", "plan"},
     "worker": {"internals", "names", "plan", "orders"},
     "scheduler": {"internals", "names", "plan", "orders", "identity"},
-    "verification": {"internals", "identity", "scheduler"},
+    "verification": {"internals", "plan", "identity", "scheduler"},
     "offloading": {"internals", "names", "identity", "idle"},
 }
 RELEASED = """adapters admission announcement backed_blocks checks comparison configuration connector content_by_name contract
