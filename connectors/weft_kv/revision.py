@@ -1,9 +1,9 @@
 """The revision under which an engine's blocks are hashed: a digest of its settings and of the weights that it has now.
 
-Three things override it. An engine inherits a revision under which earlier releases have stored blocks, if its node says so. An
-operator can declare that some of its settings count as other values. And an engine whose external cache is cleared while its
-weights stay the same has to forget its blocks, which other engines still use: it takes the text of ``revision_file``, or else a
-revision of its own.
+Three things change it. An engine inherits a revision under which earlier releases have stored blocks, if its node says so. One
+with a declaration stores apart from engines without one, since it continues blocks that it has borrowed. And an engine whose
+external cache is cleared while its weights stay the same has to forget its blocks, which other engines still use: it takes the
+text of ``revision_file``, or else a revision of its own.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from weft_kv import identity
-from weft_kv._native import BlockHasher, Client, Contract, Identity
+from weft_kv._native import BlockHasher, Contract, Identity
+from weft_kv.claim import Claim, Lenders
 from weft_kv.identity import Description
 from weft_kv.settings import Settings
 
@@ -24,9 +25,13 @@ HASHERS_MAX: Final = 1024
 PRIVATE: Final = "private"
 """How routers know all revisions that only one engine has, so that they need not hash each prompt once for each engine."""
 
+DECLARED: Final = {"harmless": "declared"}
+"""The setting that an engine with a declaration has besides its others."""
+
 
 @lru_cache(maxsize=HASHERS_MAX)
-def _hasher(contract: Contract, revision: str | None, adapter: str, salt: str) -> BlockHasher:
+def hasher_of(contract: Contract, revision: str | None, adapter: str, salt: str) -> BlockHasher:
+    """Return the hasher of a revision, an adapter and a salt."""
     return BlockHasher(contract, adapter=adapter, salt=salt, revision=revision)
 
 
@@ -36,7 +41,7 @@ class Revision:
     def __init__(self, described: Description, weights: str, settings: Settings, *, may_inherit: bool) -> None:
         """``weights``: their checksum."""
         self._settings = identity.printable({**described.settings, "weights": weights})
-        self._declared = settings.harmless
+        self._declared = {name: value for name, value in settings.harmless.items() if name not in DECLARED}
         self._file = settings.revision_file
         self._given = self._read()
         """What was in the file when it was last read."""
@@ -44,35 +49,27 @@ class Revision:
         self._updates = 0
         self._is_private = False
         self._derive()
-        self._heir = self.own_digest if may_inherit else None
+        self._heir = self.digest if may_inherit else None
         """Only with this digest may the engine inherit, since contract and former digest describe it as it started."""
         self._former = identity.digest(described.former) if described.former else None
 
-    @property
-    def identity(self) -> Identity:
-        """What the node is told."""
-        listed = PRIVATE if self._is_private else self.digest
-        return Identity(listed, identity.shown(self._counted), may_inherit=self.may_inherit, former=self.former)
+    def claim(self) -> Claim:
+        """Return what the node is to be told."""
+        listed, shown = PRIVATE if self._is_private else self.digest, identity.shown(self._counted)
+        if self.lenders is None:
+            return Claim(Identity(listed, shown, may_inherit=self.may_inherit, former=self.former), self.digest, None)
+        plain = Identity(self.lenders[0], identity.shown(self._as_declared), may_inherit=self.may_inherit)
+        return Claim(Identity(listed, shown, may_inherit=False), self.digest, Lenders(plain, self.lenders[1]))
 
     @property
     def may_inherit(self) -> bool:
         """Whether the engine is as it started."""
-        return self.own_digest == self._heir
+        return self.digest == self._heir
 
     @property
     def former(self) -> str | None:
         """Its digest with release 48ee7d3d, if that stands for ``digest``."""
-        return self._former if self.may_inherit and not self.is_declared else None
-
-    @property
-    def is_declared(self) -> bool:
-        """Whether it has its digest only because an operator has declared settings harmless."""
-        return self.digest != self.own_digest and not self._is_private
-
-    def withdraw_declaration(self) -> None:
-        """Count all settings as they are."""
-        self._declared = {}
-        self._derive()
+        return self._former if self.may_inherit and self.lenders is None else None
 
     @property
     def has_new_text(self) -> bool:
@@ -98,19 +95,14 @@ class Revision:
         self._derive()
         return True
 
-    def hasher(self, client: Client, contract: Contract, adapter: str = "", salt: str = "") -> BlockHasher | None:
-        """Return the hasher of an adapter and a salt; ``None`` until the node has answered to ``identity``."""
-        inherits = client.inherits
-        return (
-            None if inherits is None else _hasher(contract, None if inherits else client.inherited or self.digest, adapter, salt)
-        )
-
     def _derive(self) -> None:
-        self._counted = {name: value for name, value in {**self._settings, **self._declared}.items() if value is not None}
+        self._as_declared = {name: value for name, value in {**self._settings, **self._declared}.items() if value is not None}
+        borrows = self._as_declared != self._settings and not self._is_private
+        self.lenders = (identity.digest(self._as_declared), identity.digest(self._as_declared | DECLARED)) if borrows else None
+        """Digests of the engines that have the declared settings: of those without a declaration, and of those with one."""
+        self._counted = self._settings | DECLARED if borrows else self._settings
         self.digest = identity.digest(self._counted)
-        """Changes whenever blocks stored before must not be used any more."""
-        self.own_digest = identity.digest(self._settings)
-        """That without the declaration. It changes whenever the engine's own cache must not be used any more."""
+        """Changes whenever blocks stored before must not be used any more, nor the engine's own cache."""
 
     def _read(self) -> str:
         try:

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from weft_kv._native import Client
+from weft_kv.declaration import Declaration
 from weft_kv.verdicts import Verdicts
 
 DEPENDANTS: Final = 8
@@ -34,9 +35,6 @@ PASSED_MAX: Final = 4096
 
 UNTRACED_MAX: Final = 64
 """Mismatches that wait for their trace. Beyond that, the oldest is reported as it is."""
-
-UNPROVEN_REQUESTS_MAX: Final = 64
-"""Requests after which an engine gives up a declaration, if none of them has had a hit to check it by."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,18 +68,14 @@ def worst(results: Sequence[tuple[float, float]]) -> tuple[float, float]:
 class Verifier:
     """The verifications of one engine under one revision. Safe from any thread."""
 
-    def __init__(
-        self, client: Client, share: float, block_tokens: int, logger: logging.Logger, *, is_unproven: bool = False
-    ) -> None:
-        """``is_unproven``: the engine has this revision only because an operator has declared settings harmless."""
+    def __init__(self, client: Client, share: float, block_tokens: int, logger: logging.Logger, *, borrows: bool = False) -> None:
+        """``borrows``: an operator has declared some of the engine's settings harmless."""
         self.verdicts = Verdicts(client, logger)
+        self.declaration = Declaration(self.verdicts, logger, holds=borrows)
         self.checks_all = share >= 1
         """Whether requests compute their whole hits."""
         self.longest = max(1, TOKENS_MAX // block_tokens)
         """Most blocks of a sample."""
-        self.is_unproven = is_unproven
-        self.has_given_up = False
-        """Whether the declaration is to be withdrawn."""
         self._client = client
         self._share = share
         self._block_tokens = block_tokens
@@ -92,7 +86,6 @@ class Verifier:
         self._dependants = 0
         """Since the last sample."""
         self._has_verified = False
-        self._unproven_requests = 0
         self._wary_checks = 0
         self._passed: OrderedDict[bytes, None] = OrderedDict()
         self._untraced: dict[bytes, str] = {}
@@ -101,22 +94,22 @@ class Verifier:
     @property
     def may_load(self) -> bool:
         """Whether the engine may load blocks."""
-        return self.verdicts.may_load and not self.has_given_up
+        return self.verdicts.may_load
 
     @property
     def may_store(self) -> bool:
         """Whether it may store any."""
-        return self.verdicts.may_store and not self.is_unproven
+        return self.verdicts.may_store
 
     @property
     def is_wary(self) -> bool:
         """Whether some hits are not used before they are checked."""
-        return self.is_unproven or self._wary_checks > 0 or bool(self._untraced) or self.verdicts.has_questions
+        return self._wary_checks > 0 or bool(self._untraced) or self.verdicts.has_questions
 
     def suspects(self, hashes: Sequence[bytes], loaded: range) -> list[int]:
         """Return the positions of the blocks to check before these are used, in order. ``loaded``: what comes from the node."""
         unchecked = self.verdicts.doubted_ends(hashes)
-        if loaded and (self.is_unproven or self._wary_checks):
+        if loaded and self._wary_checks:
             unchecked += [at for at in (loaded[0], loaded[-1]) if hashes[at] not in self._passed]
         return sorted({*self.verdicts.disputed(hashes), *unchecked})
 
@@ -149,36 +142,40 @@ class Verifier:
             self._dependants = 0
             self._credit = max(self._credit - blocks, -self.longest)
 
-    def count_request(self) -> None:
-        """Record a request that has found nothing."""
-        self._unproven_requests += self.is_unproven
-        if self._unproven_requests >= UNPROVEN_REQUESTS_MAX and self.is_unproven:
-            self._give_up(f"{UNPROVEN_REQUESTS_MAX} requests have found no block to check it by")
-
     def record(self, hashes: Sequence[bytes], comparison: Comparison, *, is_traceable: bool = False) -> None:
         """Record the comparison of the leading ones of these blocks. ``is_traceable``: those before them can still be checked."""
-        right, is_mismatch = hashes[: comparison.right_blocks], comparison.is_mismatch
-        self._client.count_comparison((len(right) + is_mismatch) * self._block_tokens, is_match=not is_mismatch)
-        deviates = f"stored KV deviates by {comparison.deviation:.2f} from what this engine computes"
-        mismatch = f"{deviates}, expected at most {comparison.tolerance:.2f}"
+        right = hashes[: comparison.right_blocks]
+        mismatch = self._count(comparison)
         with self._lock:
             self._has_verified = True
-            if self.is_unproven and is_mismatch:
-                self._give_up(mismatch)
-                return
-            self.is_unproven &= self.has_given_up
-            self._wary_checks = WARY_CHECKS if is_mismatch else max(0, self._wary_checks - 1)
+            self._wary_checks = WARY_CHECKS if mismatch else max(0, self._wary_checks - 1)
             self._passed.update(dict.fromkeys(right))
             while len(self._passed) > PASSED_MAX:
                 self._passed.popitem(last=False)
         for block in right:
             self.verdicts.record_right(block)
         if not is_traceable:
-            self._conclude(hashes, len(right), mismatch if is_mismatch else None)
-        elif is_mismatch:
+            self._conclude(hashes, len(right), mismatch)
+        elif mismatch:
             self._untraced[hashes[len(right)]] = mismatch
             if len(self._untraced) > UNTRACED_MAX:
                 self.end_trace(next(iter(self._untraced)))
+
+    def record_borrowed(self, blocks: int, comparison: Comparison) -> None:
+        """Record the comparison of a borrowed hit of so many blocks. It blames nobody."""
+        if not self._count(comparison):
+            self.declaration.record_match(blocks)
+
+    def _count(self, comparison: Comparison) -> str | None:
+        """Return what has deviated. Any mismatch ends a declaration: the engine's own blocks may come from borrowed ones."""
+        is_mismatch = comparison.is_mismatch
+        self._client.count_comparison((comparison.right_blocks + is_mismatch) * self._block_tokens, is_match=not is_mismatch)
+        if not is_mismatch:
+            return None
+        deviates = f"stored KV deviates by {comparison.deviation:.2f} from what this engine computes"
+        mismatch = f"{deviates}, expected at most {comparison.tolerance:.2f}"
+        self.declaration.give_up(mismatch)
+        return mismatch
 
     def _conclude(self, hashes: Sequence[bytes], right_blocks: int, mismatch: str | None) -> None:
         """Act on a comparison that no trace will follow. It ends the traces of the blocks that it has reached."""
@@ -192,8 +189,3 @@ class Verifier:
     def _report(self, block: bytes, mismatch: str) -> None:
         self._logger.error("weft: %s: it replaces that block, and those after it", mismatch)
         self.verdicts.record_wrong(block, mismatch)
-
-    def _give_up(self, reason: str) -> None:
-        if not self.has_given_up:
-            self.has_given_up = True
-            self._logger.error("weft: the engine gives up the setting 'harmless', and has a cache of its own: %s", reason)

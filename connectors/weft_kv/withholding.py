@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from weft_kv.verification import DEPENDANTS, Verifier
+from weft_kv.verification import DEPENDANTS, Comparison, Verifier
 
 COUNTS_MAX: Final = 4096
 """Maximum number of blocks for which hits, or requests, are counted. Those with the oldest one are forgotten."""
@@ -28,10 +28,7 @@ class Withholding:
         """
         verifier = self.verifier
         verifier.verdicts.refresh()
-        if not hit:
-            verifier.count_request()
-            return 0
-        if verifier.checks_all or verifier.is_unproven:
+        if not hit or verifier.checks_all:
             return 0
         wrong = verifier.verdicts.first_wrong(hit)
         if (first := min([*verifier.suspects(hit, range(len(hit))), len(hit) if wrong is None else wrong])) < len(hit):
@@ -60,3 +57,26 @@ class Withholding:
             if len(self._counts) > COUNTS_MAX:
                 self._counts.popitem(last=False)
             return count
+
+
+class ComparedBlocks:
+    """The deviations of some withheld blocks of a hit, in order. Some may be borrowed."""
+
+    def __init__(self) -> None:
+        self._own: dict[bytes, tuple[float, float]] = {}
+        self._borrowed: dict[int, tuple[float, float]] = {}
+
+    def add(self, own_hash: bytes | None, position: int, result: tuple[float, float]) -> None:
+        """Add a block's deviation and tolerance. A borrowed one has no ``own_hash``."""
+        if own_hash is None:
+            self._borrowed[position] = result
+        else:
+            self._own[own_hash] = result
+
+    def record(self, verifier: Verifier, *, counts_matches: bool = True) -> None:
+        """Tell the verifier of them."""
+        own, borrowed = (Comparison.of_blocks(list(results.values())) for results in (self._own, self._borrowed))
+        if own and (counts_matches or own.is_mismatch):
+            verifier.record(list(self._own), own)
+        if borrowed and (counts_matches or borrowed.is_mismatch):
+            verifier.record_borrowed(max(self._borrowed) + 1, borrowed)

@@ -12,6 +12,9 @@ use weft_types::{Checksum, Contract, EndpointId, codec, control_message, methods
 const WEIGHTS: &str = "weights";
 const UNREAD: &str = "not readable";
 
+/// The setting that marks an engine with a declaration. Such engines borrow from one another without naming it.
+const DECLARED: &str = "harmless";
+
 /// What an identity has besides settings.
 const NO_SETTINGS: [&str; 3] = [WEIGHTS, "cleared", "revision"];
 
@@ -111,12 +114,14 @@ impl Identities {
 }
 
 impl Difference {
-    /// The setting with which the second group counts as the first; `None` if they differ in what cannot be harmless.
+    /// The setting with which the second group loads the blocks of the first; `None` if they differ in what cannot be harmless.
     #[must_use]
     pub fn declaration(&self) -> Option<String> {
         let is_setting = |name: &String| !name.starts_with("contract.") && !NO_SETTINGS.contains(&name.as_str());
-        let values: BTreeMap<_, _> = self.settings.iter().map(|(name, [value, _])| (name, value)).collect();
-        self.settings.keys().all(is_setting).then(|| format!(r#""harmless": {}"#, serde_json::json!(values)))
+        let named = self.settings.iter().filter(|(name, _)| *name != DECLARED);
+        let values: BTreeMap<_, _> = named.map(|(name, [value, _])| (name, value)).collect();
+        let is_possible = !values.is_empty() && self.settings.keys().all(is_setting);
+        is_possible.then(|| format!(r#""harmless": {}"#, serde_json::json!(values)))
     }
 }
 
@@ -206,6 +211,7 @@ mod tests {
         };
         let line = r#""harmless": {"new":null,"version":"0.31\""}"#;
         assert_eq!(declaration(&[("version", "0.32"), ("new", "1")]).as_deref(), Some(line));
+        assert_eq!(declaration(&[("version", "0.32"), ("new", "1"), (DECLARED, "declared")]).as_deref(), Some(line));
         assert_eq!(declaration(&[("weights", "other")]), None);
     }
 

@@ -248,14 +248,17 @@ class Verification(Models, unittest.TestCase):
 
     def test_a_declaration_is_verified_before_it_is_trusted(self):
         text = prompt()
-        expected = self.once(text, weft={"model": "declared"})[1]
-        novelty = partial(sglang_changes.set_environment, SGLANG_NOVELTY="1")
-        for changes, hit in (([novelty], HIT), ([novelty, partial(sglang_changes.damage, -2.0)], 0)):
+        other = prompt()
+        expected = self.once(other, weft={"model": "declared"})[1]
+        self.once(text, weft={"model": "declared"})
+        for faults, hit in (([], HIT), ([partial(sglang_changes.damage, -2.0)], 0)):
+            changes = [partial(sglang_changes.set_environment, SGLANG_NOVELTY=str(hit + 1)), *faults]
             engine = self.start(weft=self.weft(model="declared", harmless={"env.SGLANG_NOVELTY": None}), changes=changes)
             checked = self.verifications() + self.verifications("mismatch")
             has_checked = lambda checked=checked: self.verifications() + self.verifications("mismatch") > checked  # noqa: E731
             await_that("it has checked", lambda engine=engine, done=has_checked: self.ask(engine, text) and done())
-            self.assertEqual(self.ask(engine, text) == (HIT, expected), hit == HIT)
+            cached, response = self.ask(engine, other)
+            self.assertEqual((cached, response if hit else expected), (hit, expected))
             self.assertEqual("gives up the setting" in engine.log.read_text(), hit == 0)
             self.await_cache(engine)
             engine.stop()

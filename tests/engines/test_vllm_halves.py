@@ -81,7 +81,8 @@ class Stored:
         self.misses = Misses(TOKENS)
         self.comparable = {}
 
-    def find(self, _client, keys):
+    def find(self, _client, sources):
+        (keys,) = sources
         return next((count for count, key in enumerate(keys) if key not in self.keys), len(keys))
 
     def find_each(self, _client, keys):
@@ -173,8 +174,8 @@ class Halves(unittest.TestCase):
         rows.comparable = {}
         self.node.with_numbers = lambda _: self.node
         chunks, names = SimpleNamespace(client=self.node, withheld=(), withholding=TRUSTING), [b"a", b"b", b"c"]
-        self.assertEqual(rows.store(chunks, SimpleNamespace(keys=names, chunk_ids=np.array([3, 1, 2])), names), 3)
-        self.assertEqual(rows.load(chunks, SimpleNamespace(keys=names, chunk_ids=np.array([0, 4, 5])), names), 3)
+        self.assertEqual(rows.store(chunks, SimpleNamespace(keys=names, chunk_ids=np.array([3, 1, 2])), [names]), 3)
+        self.assertEqual(rows.load(chunks, SimpleNamespace(keys=names, chunk_ids=np.array([0, 4, 5])), [names]), 3)
         self.assertTrue((memory[[0, 4, 5]] == expected).all())
 
     def test_a_tier_finds_windows_after_chunks_that_vllm_has_itself(self):
@@ -184,7 +185,7 @@ class Halves(unittest.TestCase):
             context.set_offload_key_position(every[chunk], (chunk + 1) * TOKENS)
             context.set_offload_key_position(window[chunk], (chunk + 1) * TOKENS)
         requests = SimpleNamespace(
-            known=lambda _: SimpleNamespace(client=None, hashes=lambda keys, _: keys, withholding=TRUSTING)
+            known=lambda _: SimpleNamespace(client=None, sources=lambda keys, _: [keys], withholding=TRUSTING)
         )
         lookups = Lookups("weft", Stored({window[5], window[6], window[8]}), requests)
         self.addCleanup(lookups.shutdown)

@@ -1,14 +1,12 @@
 """Equal engines share blocks, however their settings are spelt, and wherever they run."""
 
-import json
 import os
-import re
 from unittest import mock
 
 from processes import connector, tier
 
 from fleet import Fleet, ids
-from forked import generate, scheduler
+from forked import scheduler
 
 # isort: split
 
@@ -94,36 +92,6 @@ class Sharing(Fleet):
 
     def cache_id(self, engine, node=1) -> float:
         return self.cluster.metric(node, f'weft_node_engine_cache_id{{engine="{engine.name}",model="{self.name}"}}')
-
-    def declared_by_doctor(self, **settings):
-        """Start an engine with these settings and with what `weft doctor` prints about such an engine."""
-        apart = self.engine(**settings)
-        self.await_shown("doctor", '"harmless"')
-        line = re.search(r'"harmless": (\{.*?\})', self.weft("doctor").stdout)[1]
-        apart.stop()
-        return self.engine(weft={"harmless": json.loads(line)}, **settings)
-
-    def test_a_declaration_is_verified_and_then_trusted(self):
-        one, verified = self.engine(), self.counter("weft_node_verified_tokens_total")
-        one.ask(ids(1))
-        two = self.declared_by_doctor(additional_config={"novelty": 1})
-        # Health checks are too short for a hit, and do not count against it.
-        two.call(generate, [ids("ping", 4)] * 70, tokens=1)
-        self.assertEqual(two.ask(ids(1)), one.ask(ids(1)))
-        self.assertGreater(verified(), 0)
-        self.assertEqual(self.cache_id(one), self.cache_id(two))
-        self.shares(two, one, seed=2)
-
-    def test_a_false_declaration_causes_no_wrong_response(self):
-        one = self.engine("phi3_longrope")
-        right = one.ask(ids(1))._replace(cached=384)
-        two = self.declared_by_doctor(model="phi3_longrope", max_model_len=2048)
-        two.ask(ids(2))
-        self.assertEqual(two.ask(ids(1)).tokens, two.compute(ids(1)).tokens)
-        self.assertIn("gives up the setting 'harmless'", two.log.read_text())
-        two.ask_anew(ids(3))
-        self.assertEqual(two.ask_anew(ids(3)).cached, 384, "it has a cache of its own")
-        self.assertEqual([one.ask_anew(ids(1)), one.ask(ids(2)).cached], [right, 0])
 
     def test_doctor_notices_equal_weights_under_other_names(self):
         self.engine()

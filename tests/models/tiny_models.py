@@ -305,6 +305,14 @@ def phi3_longrope(folder):
     causal(folder, "phi3", shape(original_max_position_embeddings=1024, rope_parameters=rope))
 
 
+@maker
+def llama_longrope(folder):
+    """Above a --max-model-len of 2048, only the slow frequencies change, and so hardly a prompt's first blocks."""
+    rope = {"rope_type": "longrope", "rope_theta": 10000.0, "short_factor": [1.0] * 16, "long_factor": [1.0] * 11 + [4.0] * 5}
+    original = {"original_max_position_embeddings": 2048}
+    causal(folder, "llama", shape(rope_parameters=rope | original, **original))
+
+
 def make(name: str, folder: Path) -> None:
     folder.mkdir(parents=True)
     torch.manual_seed(0)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from weft_kv import identity
 from weft_kv._native import Identity
+from weft_kv.claim import Claim, Lenders
 from weft_kv.fingerprint import of_text
 from weft_kv.identity import Description
 from weft_kv.revision import Revision
@@ -27,7 +28,8 @@ class Decision(NamedTuple):
     changed: int
     """The last epoch in which the weights of any rank changed. KV from before it is stale."""
     former: str | None
-    is_declared: bool
+    lenders: Sequence[str] | None
+    """See ``Revision.lenders``."""
 
 
 class Agreement:
@@ -44,11 +46,6 @@ class Agreement:
         ranks.publish("former settings", identity.digest(engine.former_settings))
         ranks.publish("former weights", engine.former_checksum)
 
-    def withdraw_declaration(self) -> None:
-        """Have the next decision count all settings as they are. Only the first rank decides that."""
-        if self._revision is not None:
-            self._revision.withdraw_declaration()
-
     def poll(self, snapshot: Snapshot) -> Decision | None:
         """Return the decision for the epoch of this rank's snapshot; ``None`` while other ranks are not there."""
         self._ranks.publish("weights", snapshot)
@@ -58,11 +55,17 @@ class Agreement:
         decision = Decision(*published[0]) if published else None
         return decision if decision and decision.epoch == snapshot.epoch else None
 
-    def identity_of(self, decision: Decision) -> Identity:
+    def claim_of(self, decision: Decision) -> Claim:
         """Return what this rank tells its node about the last decision."""
         if self._revision is not None:
-            return self._revision.identity
-        return Identity(decision.digest, {}, may_inherit=decision.may_inherit, former=decision.former)
+            return self._revision.claim()
+        digest, may_inherit = decision.digest, decision.may_inherit
+        if decision.lenders is None:
+            return Claim(Identity(digest, {}, may_inherit=may_inherit, former=decision.former), digest, None)
+        plain, declared = decision.lenders
+        return Claim(
+            Identity(digest, {}, may_inherit=False), digest, Lenders(Identity(plain, {}, may_inherit=may_inherit), declared)
+        )
 
     def _decide(self, own: Snapshot) -> None:
         snapshots = [Snapshot(*one) for one in self._ranks.collect("weights", self._ranks.of_model) or ()]
@@ -79,7 +82,7 @@ class Agreement:
         self._clears = own.clears
         changed = max(one.changed for one in snapshots)
         decision = Decision(
-            own.epoch, revision.digest, revision.may_inherit, is_identified, changed, revision.former, revision.is_declared
+            own.epoch, revision.digest, revision.may_inherit, is_identified, changed, revision.former, revision.lenders
         )
         self._ranks.publish("revision", decision)
 

@@ -11,10 +11,10 @@ from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolTransfer, Po
 
 from weft_kv.misses import Misses
 from weft_kv.sglang.longest_prefix import find_end
-from weft_kv.sglang.pages import Pages
+from weft_kv.sglang.pages import Pages, Sources
 from weft_kv.sglang.pools import KV
 from weft_kv.sglang.prefills import Prefills
-from weft_kv.sglang.session import Session
+from weft_kv.sglang.session import Access, Session
 
 
 class Cache:
@@ -34,7 +34,11 @@ class Cache:
             return PoolTransferResult.empty()
         block = self.session.pages[KV]
         begun = time.monotonic()
-        tiers = block.tiers(keys, access.revision, access.client)
+        sources = self._sources(access, keys)
+        tiers = block.tiers(keys, sources[:1], access.client)
+        own = len(tiers)
+        if len(sources) > 1:
+            tiers += block.tiers(keys[own:], sources[::-1], access.client)
         self.prefills.add_lookup(tiers, time.monotonic() - begun)
         found = {block: len(tiers)}
         self._misses.missed(keys[found[block] :])
@@ -47,12 +51,12 @@ class Cache:
                 if pages in found:
                     continue
                 if transfer.hit_policy == PoolHitPolicy.ALL_PAGES:
-                    found[pages] = pages.find(keys[: found[block]], access.revision)
+                    found[pages] = pages.find(keys[: found[block]], sources)
                 else:
                     windows[pages] = max(windows.get(pages, 1), len(transfer.keys or ()))
-        usable = partial(find_end, windows, keys, access.revision, time.monotonic() + self.session.settings.load_deadline)
+        usable = partial(find_end, windows, keys, sources, time.monotonic() + self.session.settings.load_deadline)
         whole = usable(min(found.values()))
-        end = access.comparison.shorten(keys[:whole], access.revision, usable)
+        end = access.comparison.shorten(keys[:whole], own, access.revision, usable)
         # SGLang may not store pages that it knows to be there, and withheld ones have to come back.
         hits = {name: found.get(pages, end) if end == whole else end for name, pages in needed.items()}
         # The ranks agree on an end that all of them return. Further ranks also accept the first one's shorter hit: if they lack a
@@ -74,7 +78,7 @@ class Cache:
         if last and last[0] == keys and last[1] is indices:
             return last[2]
         begun = time.monotonic()
-        loaded = pages.load(keys, indices, access.revision)
+        loaded = pages.load(keys, indices, self._sources(access, keys))
         self.prefills.add_load(loaded if name == KV else 0, time.monotonic() - begun)
         if source == name:
             self._last_loads[pages] = (keys, indices, loaded)
@@ -92,11 +96,15 @@ class Cache:
             # SGLang does not tell its storage how fast it computes.
             if (rate := self._misses.computed(keys)) is not None:
                 access.client.computes(rate)
-            access.comparison.compare(keys, indices, access.revision)
+            access.comparison.compare(keys, indices, self._sources(access, keys))
         # Only the first rank learns that it may not. Without its part, no page is complete.
         if not access.comparison.verifier.may_store:
             return 0
         return pages.store(keys, indices, access.revision)
+
+    def _sources(self, access: Access, keys: list[str]) -> Sources:
+        block, declaration = self.session.pages[KV], access.comparison.verifier.declaration
+        return [access.revision, *(one for one in access.borrowed if declaration.allows(block.hashes(keys, one)))]
 
     def _pages_of(self, name: str) -> Pages | None:
         """``None`` for a pool without bytes in this rank. Raises for one that was not there when the engine attached."""

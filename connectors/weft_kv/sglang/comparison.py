@@ -14,12 +14,11 @@ from typing import TYPE_CHECKING, Final
 
 import torch
 
-from weft_kv import verification
 from weft_kv.deviation import deviation, tolerance
 from weft_kv.sglang.engine import Engine
-from weft_kv.sglang.pages import Pages, pieces_of
+from weft_kv.sglang.pages import Pages, Sources, pieces_of
 from weft_kv.verification import Verifier, worst
-from weft_kv.withholding import Withholding
+from weft_kv.withholding import ComparedBlocks, Withholding
 
 if TYPE_CHECKING:
     from sglang.srt.mem_cache.pool_host import HostKVCache
@@ -40,38 +39,47 @@ class Comparison:
         """SGLang loads no hit of fewer pages."""
         self._is_first = is_first
         self._lock = threading.Lock()
-        self._unloaded: OrderedDict[str, None] = OrderedDict()
+        self._unloaded: OrderedDict[str, int] = OrderedDict()
+        """With their positions in their hits."""
 
-    def shorten(self, hit: list[str], revision: str | None, usable: Callable[[int], int]) -> int:
-        """Return how many pages of a hit are to be loaded. ``usable`` gives the longest usable prefix within so many pages."""
+    def shorten(self, hit: list[str], own: int, revision: str | None, usable: Callable[[int], int]) -> int:
+        """Return how many pages of a hit are to be loaded. ``usable`` gives the longest usable prefix within so many pages.
+
+        ``own``: how many come before the first borrowed one.
+        """
         end = len(hit)
         if self._is_first:
-            hashes = self._pages.hashes(hit if end >= self._shortest else [], revision)
+            if own < end and not self.verifier.declaration.covers(end):
+                end = usable(own)
+            hashes = self._pages.hashes(hit[:end] if end >= self._shortest else [], revision)
             shorter = self.withholding.shorten(hashes, lambda most: kept if (kept := usable(most)) >= self._shortest else 0)
             end = shorter if hashes else end
         with self._lock:
-            self._unloaded.update(dict.fromkeys(hit[end:][:PAGES_MAX] if self._is_first else hit[-self.verifier.longest :]))
+            awaited = range(end, len(hit))[:PAGES_MAX] if self._is_first else range(len(hit))[-self.verifier.longest :]
+            self._unloaded.update({hit[at]: at for at in awaited})
             while len(self._unloaded) > PAGES_MAX:
                 self._unloaded.popitem(last=False)
         return end
 
-    def take(self, keys: list[str]) -> list[int]:
-        """Stop waiting for pages, since they are loaded or computed. Returns the positions of those that were waited for."""
-        with self._lock:
-            return [position for position, key in enumerate(keys) if self._unloaded.pop(key, False) is None]
+    def take(self, keys: list[str]) -> dict[int, int]:
+        """Stop waiting for pages, since they are loaded or computed.
 
-    def compare(self, keys: list[str], indices: torch.Tensor, revision: str | None) -> None:
+        Returns the positions of those that were waited for: among ``keys``, and in their hits.
+        """
+        with self._lock:
+            return {position: self._unloaded.pop(key) for position, key in enumerate(keys) if key in self._unloaded}
+
+    def compare(self, keys: list[str], indices: torch.Tensor, sources: Sources) -> None:
         """Compare those of some computed pages that could have been loaded."""
         size = self._pages.page_size
-        compared, results = [], []
-        for position in self.take(keys):
-            stored = self._pages.read(keys[position], revision)
-            if stored is not None:
-                compared.append(keys[position])
-                results.append(self._compare_page(stored, indices[position * size : (position + 1) * size]))
-        comparison = verification.Comparison.of_blocks(results)
-        if comparison and (self._is_first or comparison.is_mismatch):
-            self.verifier.record(self._pages.hashes(compared, revision), comparison)
+        compared = ComparedBlocks()
+        for position, in_hit in self.take(keys).items():
+            for revision in sources:
+                if (stored := self._pages.read(keys[position], revision)) is not None:
+                    own_hash = self._pages.hashes([keys[position]], revision)[0] if revision == sources[0] else None
+                    compared.add(own_hash, in_hit, self._compare_page(stored, indices[position * size : (position + 1) * size]))
+                    break
+        compared.record(self.verifier, counts_matches=self._is_first)
 
     def _compare_page(self, stored: torch.Tensor, indices: torch.Tensor) -> tuple[float, float]:
         results = []

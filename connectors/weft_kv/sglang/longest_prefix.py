@@ -10,16 +10,16 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 
-from weft_kv.sglang.pages import Pages
+from weft_kv.sglang.pages import Pages, Sources
 
 
-def find_end(windows: Mapping[Pages, int], keys: list[str], revision: str | None, until: float, end: int) -> int:
+def find_end(windows: Mapping[Pages, int], keys: list[str], sources: Sources, until: float, end: int) -> int:
     """The last position, at most ``end``, before which each pool has its whole window; 0 if none is found in time."""
     while end and time.monotonic() < until:
         gap = end
         for pages, width in windows.items():
             first = max(0, end - width)
-            gap = min(gap, first + pages.find(keys[first:end], revision))
+            gap = min(gap, first + pages.find(keys[first:end], sources))
         if gap == end:
             return end
         # Every window that contains the missing page is incomplete: go on before it.

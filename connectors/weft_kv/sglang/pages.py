@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import torch
 
 from weft_kv._native import BlockHasher, Client, Stored
+from weft_kv.declaration import take_in_turns
 from weft_kv.finite import layouts_of
 from weft_kv.settings import Settings
 from weft_kv.sglang.contract import Placement
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
 
 Pieces = list[tuple[int, int]]
 """Address and size of each piece of memory that has a page."""
+
+Sources = Sequence[str | None]
+"""The revisions under which pages are loaded, the engine's own first."""
 
 
 class Pages:
@@ -54,12 +58,22 @@ class Pages:
         is_fp8 = str(self._cache_type).startswith("torch.float8") and pool is self.pools[0]
         return self._cache_type if is_fp8 and type(pool).__name__ == "MHATokenToKVPoolHost" else pool.dtype
 
-    def find(self, keys: list[str], revision: str | None) -> int:
+    def find(self, keys: list[str], sources: Sources) -> int:
         """Count the leading pages that the node has, after it fetched what other nodes have."""
-        return len(self.tiers(keys, revision, self.client))
+        return len(self.tiers(keys, sources, self.client))
 
-    def tiers(self, keys: list[str], revision: str | None, client: Client) -> list[str]:
+    def tiers(self, keys: list[str], sources: Sources, client: Client) -> list[str]:
         """Return where each of these pages has come from."""
+        tiers: list[str] = []
+
+        def find(revision: str | None, first: int) -> int:
+            tiers.extend(self._tiers(keys[first:], revision, client))
+            return len(tiers) - first
+
+        take_in_turns(sources, len(keys), find)
+        return tiers
+
+    def _tiers(self, keys: list[str], revision: str | None, client: Client) -> list[str]:
         if not keys:
             return []
         lookup = client.lookup(self.hashes(keys, revision), self._settings.load_deadline)
@@ -69,8 +83,12 @@ class Pages:
         finally:
             lookup.release()
 
-    def load(self, keys: list[str], indices: torch.Tensor, revision: str | None) -> int:
+    def load(self, keys: list[str], indices: torch.Tensor, sources: Sources) -> int:
         """Load leading pages into the pools. Returns how many were loaded."""
+        size = self.page_size
+        return take_in_turns(sources, len(keys), lambda one, first: self._load_under(keys[first:], indices[first * size :], one))
+
+    def _load_under(self, keys: list[str], indices: torch.Tensor, revision: str | None) -> int:
         done = 0
         for hashes, pages in self._batches(keys, indices, revision):
             loaded = self._load(hashes, pages)

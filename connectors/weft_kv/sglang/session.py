@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from weft_kv._native import Client, Identity
 from weft_kv.attachment import attach, endpoint_of
+from weft_kv.claim import Claim
 from weft_kv.settings import Settings
 from weft_kv.sglang import configuration, contract
 from weft_kv.sglang.agreement import Agreement, Decision
@@ -37,9 +38,6 @@ RANKS_WAIT: Final = 1800.0
 POLL_SECONDS: Final = 0.005
 """Shortest pause between two questions to other ranks. It grows with the wait, up to a second."""
 
-DECLARED_POLL_SECONDS: Final = 0.25
-"""Pause between two questions while the engine has its identity by a declaration."""
-
 
 class Access(NamedTuple):
     """What a rank needs to load and store pages."""
@@ -48,6 +46,8 @@ class Access(NamedTuple):
     """In the first rank that of the engine, whose lookups the node counts."""
     revision: str | None
     comparison: Comparison
+    borrowed: tuple[str | None, ...]
+    """The revisions of the engines from which this one borrows."""
 
 
 class Session:
@@ -77,6 +77,7 @@ class Session:
         self._clients: list[Client] = []
         self._condition = threading.Condition()
         self._decision: Decision | None = None
+        self._claim: Claim | None = None
         self._comparison: Comparison | None = None
         self._awaited = -1
         """The last epoch whose decision did not come in time. Nobody waits for it again."""
@@ -103,9 +104,11 @@ class Session:
                 return None
             comparison.verifier.verdicts.refresh()
             client = self._clients[0]
-            if (inherits := client.inherits) is None or not comparison.verifier.may_load:
+            revisions = self._claim.revisions(client) if self._claim else None
+            if revisions is None or not comparison.verifier.may_load:
                 return None
-            return Access(client, None if inherits else client.inherited or decision.digest, comparison)
+            borrowed = revisions.borrowed if comparison.verifier.declaration.holds else ()
+            return Access(client, revisions.own, comparison, borrowed)
 
     def count_request(self, reason: str | None) -> None:
         """Count a request if its pages are not shared, for its own reason or that of the engine. Does not wait."""
@@ -148,11 +151,10 @@ class Session:
                     self._adopt(decision)
                     self._count()
                     self._condition.notify_all()
-                # The first rank may give a declaration up at any time, and the others have to follow.
-                if self.weights.has_news.wait(DECLARED_POLL_SECONDS if decision.is_declared else None):
-                    self.weights.has_news.clear()
-                if self._comparison is not None and self._comparison.verifier.has_given_up:
-                    self._agreement.withdraw_declaration()
+                if self._claim is not None:
+                    self._claim.settle(self._clients[0], self.settings.deadline)
+                self.weights.has_news.wait()
+                self.weights.has_news.clear()
         except Exception as error:
             on_error("identifying the engine", error)
 
@@ -171,19 +173,19 @@ class Session:
     def _adopt(self, decision: Decision) -> None:
         if self._decision is None or self._decision.digest != decision.digest:
             logger.info("weft: identity %s", decision.digest)
-            identity = self._agreement.identity_of(decision)
+            self._claim = self._agreement.claim_of(decision)
             if self._clients:
-                self._clients[0].identify(identity)
+                self._clients[0].identify(self._claim.first)
             else:
-                self._attach(identity)
-            self._comparison = self._new_comparison(is_unproven=decision.is_declared and self.is_first)
+                self._attach(self._claim.first)
+            self._comparison = self._new_comparison(borrows=decision.lenders is not None)
         is_new, self._decision = decision != self._decision, decision
         if is_new and self._obstacle(decision) == "stale_cache":
             logger.warning("weft neither loads nor stores until /flush_cache: SGLang's cache may have KV of other weights")
 
-    def _new_comparison(self, *, is_unproven: bool) -> Comparison:
+    def _new_comparison(self, *, borrows: bool) -> Comparison:
         block = self.pages[KV]
-        verifier = Verifier(self._clients[0], self.settings.verify_share, block.page_size, logger, is_unproven=is_unproven)
+        verifier = Verifier(self._clients[0], self.settings.verify_share, block.page_size, logger, borrows=borrows)
         return Comparison(verifier, block, self._engine, is_first=self.is_first)
 
     def _attach(self, identity: Identity) -> None:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from weft_kv._native import BlockHasher, Client, Contract
 from weft_kv.attachment import attach
+from weft_kv.revision import hasher_of
 from weft_kv.settings import Settings
 from weft_kv.verification import Verifier
 from weft_kv.vllm.identity.adapters import Adapters
@@ -25,8 +26,6 @@ class Origin:
     """What a request's KV is computed from."""
 
     revision: str
-    own_digest: str
-    """See ``Revision.own_digest``."""
     adapter: str
     """Checksum of the adapter; empty for none."""
     media: tuple[str, ...]
@@ -63,16 +62,18 @@ class Origins:
         core.observe_calls(self._called)
         core.observe_resets(self._reset)
         core.observe_pauses(self._pausing)
+        self._claim = self._weights.revision.claim()
         self.client: Client = attach(
-            settings, contract, data_rank=data_rank, identity=self._weights.revision.identity, device_blocks=device_blocks
+            settings, contract, data_rank=data_rank, identity=self._claim.first, device_blocks=device_blocks
         )
+        self._claim.settle(self.client, settings.deadline)
         self.verifier = self._new_verifier()
         """That of the present revision."""
 
     @property
     def is_attached(self) -> bool:
         """Whether the node is there, and has said under which revision blocks are hashed."""
-        return self.client.attached and self.client.inherits is not None
+        return self.client.attached and self._claim.revisions(self.client) is not None
 
     def is_at_hand(self, request: Request) -> bool:
         """Whether ``of`` need not ask the ranks, which it may do only when the engine is about to compute."""
@@ -86,9 +87,7 @@ class Origins:
         digests = [media.digest_of(feature) for feature in request.mm_features]
         are_fresh = [
             # The identifier differs from the hash if the adapter changes the encoder.
-            self._in_encoder_cache.record(
-                one.identifier, (revision.own_digest, digest, one.identifier != one.mm_hash and adapter)
-            )
+            self._in_encoder_cache.record(one.identifier, (revision.digest, digest, one.identifier != one.mm_hash and adapter))
             for one, digest in zip(request.mm_features, digests, strict=True)
         ]
         if self._settings.require_salt and not request.cache_salt:
@@ -103,17 +102,22 @@ class Origins:
         if reason := next((reason for reason, applies in unidentified.items() if applies), None):
             self.client.count_unidentified(reason)
             return None
-        return Origin(revision.digest, revision.own_digest, adapter or "", tuple(filter(None, digests)), not all(are_fresh))
+        return Origin(revision.digest, adapter or "", tuple(filter(None, digests)), not all(are_fresh))
 
     def hasher(self, origin: Origin, salt: str = "") -> BlockHasher | None:
         """Return the hasher of an origin that holds; ``None`` until the node has answered."""
-        return self._weights.revision.hasher(self.client, self._contract, origin.adapter, salt)
+        return self._own_hasher(origin.adapter, salt)
+
+    def borrowed_hashers(self, origin: Origin, salt: str = "") -> list[BlockHasher]:
+        """Return the hashers of the engines from which this one borrows."""
+        revisions = self._claim.revisions(self.client) if self.verifier.declaration.holds else None
+        return [hasher_of(self._contract, one, origin.adapter, salt) for one in revisions.borrowed] if revisions else []
 
     def present_hasher(self) -> BlockHasher | None:
         """Return the hasher of plain prompts under the last known weights; ``None`` if the engine would load no such block."""
         if self._weights.is_cleared or not self.verifier.may_load:
             return None
-        return self._weights.revision.hasher(self.client, self._contract)
+        return self._own_hasher("", "")
 
     def holds(self, request: Request, origin: Origin) -> bool:
         """Whether the engine computes a request from this origin, as far as is known."""
@@ -127,7 +131,7 @@ class Origins:
 
     def admit(self, request: Request, origin: Origin, *, has_own_hit: bool) -> bool:
         """A request gets blocks in the engine's cache. Returns whether they are certain to be of its origin."""
-        is_fresh = self._in_prefix_cache.record(_name(request.lora_request), (origin.own_digest, origin.adapter))
+        is_fresh = self._in_prefix_cache.record(_name(request.lora_request), (origin.revision, origin.adapter))
         if origin.has_stale_media or (has_own_hit and not is_fresh):
             self.client.count_unidentified("stale_cache")
             return False
@@ -145,7 +149,7 @@ class Origins:
         self.refresh(loras.values())
         self._adapters.step_begins(loras.values())
         for lora in (None, *loras.values()):
-            self._in_prefix_cache.record(_name(lora), (self._weights.revision.own_digest, self._adapters.checksum(lora)))
+            self._in_prefix_cache.record(_name(lora), (self._weights.revision.digest, self._adapters.checksum(lora)))
         before = self._of_last_step
         self._of_last_step = self._weights.is_known, self._weights.revision.digest, self._adapters.checksums
         return before != self._of_last_step
@@ -160,17 +164,20 @@ class Origins:
 
     def refresh(self, loras: Collection[LoRARequest]) -> None:
         """Read what is in doubt of the weights, and of these adapters. The engine is about to compute with them."""
-        if self.verifier.has_given_up:
-            self._weights.revision.withdraw_declaration()
-        if self._weights.refresh() or self.verifier.has_given_up:
-            self.client.identify(self._weights.revision.identity)
+        if self._weights.refresh():
+            self._claim = self._weights.revision.claim()
+            self.client.identify(self._claim.first)
             self.verifier = self._new_verifier()
         self.verifier.verdicts.refresh()
         self._adapters.read(loras)
 
+    def _own_hasher(self, adapter: str, salt: str) -> BlockHasher | None:
+        revisions = self._claim.revisions(self.client)
+        return hasher_of(self._contract, revisions.own, adapter, salt) if revisions else None
+
     def _new_verifier(self) -> Verifier:
-        share, is_declared = self._settings.verify_share, self._weights.revision.is_declared
-        return Verifier(self.client, share, self._contract.block_tokens, logger, is_unproven=is_declared)
+        share, borrows = self._settings.verify_share, self._weights.revision.lenders is not None
+        return Verifier(self.client, share, self._contract.block_tokens, logger, borrows=borrows)
 
     def _called(self, method: str) -> None:
         self._weights.called(method)

@@ -44,10 +44,11 @@ class Lookups(LookupManager):  # type: ignore[misc]  # vLLM has no types here
         for group in groups.values():
             if ends[group[0]] > ends[group[-1]]:
                 within = [key for key in group if ends[key] <= reach]
-                found.update(compress(within, list(self._rows.find_each(chunks.client, chunks.hashes(within, req_context)))))
+                sources = chunks.sources(within, req_context)
+                for hashes in sources if chunks.withholding.verifier.declaration.covers(1) else sources[:1]:
+                    found.update(compress(within, list(self._rows.find_each(chunks.client, hashes))))
             else:
-                hashes = chunks.hashes(group, req_context)
-                count = self._withhold(chunks, group, hashes[: self._rows.find(chunks.client, hashes)])
+                count = self._count_usable(chunks, group, chunks.sources(group, req_context))
                 found.update(group[:count])
                 if count < len(group):
                     # Only the first missing chunk is a limit: vLLM may have chunks before those it asks for.
@@ -57,15 +58,16 @@ class Lookups(LookupManager):  # type: ignore[misc]  # vLLM has no types here
         self._rows.misses.missed(missed)
         return [key in found for key in keys]
 
-    def _withhold(self, chunks: Chunks, keys: list[OffloadKey], hit: list[bytes]) -> int:
-        """Have the end of a hit computed if a verification is due. Returns how many chunks are loaded."""
+    def _count_usable(self, chunks: Chunks, keys: list[OffloadKey], sources: list[list[bytes]]) -> int:
+        """Return how many chunks are loaded. The end of a hit is computed if a verification is due."""
         verifier = chunks.withholding.verifier
+        own = self._rows.find(chunks.client, sources[:1])
+        found = own + (self._rows.find(chunks.client, [hashes[own:] for hashes in reversed(sources)]) if sources[1:] else 0)
+        trusted = found if verifier.declaration.covers(found) else own
         if get_offload_group_idx(keys[0]) not in self._rows.comparable:
-            if not hit:
-                verifier.count_request()
-            return 0 if verifier.is_unproven else len(hit)
+            return trusted
         if chunks.withheld:
-            return 0 if verifier.is_wary else len(hit)
-        loaded = chunks.withholding.shorten(hit, lambda end: end if self._rows.is_divisible else 0)
-        chunks.withheld = {keys[at]: at for at in range(loaded, len(hit))}
+            return 0 if verifier.is_wary else trusted
+        loaded = chunks.withholding.shorten(sources[0][:trusted], lambda end: end if self._rows.is_divisible else 0)
+        chunks.withheld = {keys[at]: at for at in range(loaded, found)}
         return loaded

@@ -5,7 +5,7 @@ vLLM's key of a chunk covers its tokens and its salt, but adapters and media onl
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from vllm.v1.kv_offload.base import OffloadKey, ReqContext, make_offload_key
@@ -29,12 +29,16 @@ class Chunks:
     media: list[tuple[int, bytes]]
     """The first token that depends on each, and its digest."""
     withholding: Withholding
+    lenders: list[BlockHasher]
+    """Those of the engines from which this one borrows."""
     withheld: dict[OffloadKey, int] = field(default_factory=dict)
     """Chunks that the node has, and that the engine computes to verify them, with their order: vLLM stores them in any."""
 
-    def hashes(self, keys: Iterable[OffloadKey], context: ReqContext) -> list[bytes]:
-        """Return weft's hashes of chunks."""
-        return self.hasher.named(key + self._media_in(key, context) for key in keys)
+    def sources(self, keys: Sequence[OffloadKey], context: ReqContext) -> list[list[bytes]]:
+        """Return all hashes under which chunks may be loaded, the engine's own first."""
+        names = [key + self._media_in(key, context) for key in keys]
+        borrowed = (hasher.named(names) for hasher in self.lenders)
+        return [self.hasher.named(names), *filter(self.withholding.verifier.declaration.allows, borrowed)]
 
     def _media_in(self, key: OffloadKey, context: ReqContext) -> bytes:
         end = context.get_offload_key_position(key) if self.media else None
@@ -147,4 +151,6 @@ class Requests:
             return None
         firsts = [feature.mm_position.offset - self._core.config.num_prefill_lookahead_tokens for feature in request.mm_features]
         media = [(first, digest.encode()) for first, digest in zip(firsts, origin.media, strict=True)]
-        return Chunks(self._origins.client.of(salted.owner), hasher, media, self._present())
+        return Chunks(
+            self._origins.client.of(salted.owner), hasher, media, self._present(), self._origins.borrowed_hashers(origin)
+        )

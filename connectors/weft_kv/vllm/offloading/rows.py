@@ -6,23 +6,24 @@ import math
 from collections import Counter
 from collections.abc import Iterable
 from functools import cached_property
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import torch
-from vllm.v1.kv_offload.base import OffloadKey, get_offload_group_idx
+from vllm.v1.kv_offload.base import get_offload_group_idx
 from vllm.v1.kv_offload.config import OffloadingConfig
 from vllm.v1.kv_offload.tiering.base import TransferJob
 
 from weft_kv._native import Client, Contract
+from weft_kv.declaration import take_in_turns
 from weft_kv.deviation import deviation, tolerance
 from weft_kv.finite import layouts_of
 from weft_kv.misses import Misses
 from weft_kv.settings import Settings
-from weft_kv.verification import Comparison
 from weft_kv.vllm.internals import devices
 from weft_kv.vllm.internals.core import Core
 from weft_kv.vllm.offloading.requests import Chunks
+from weft_kv.withholding import ComparedBlocks
 
 LOOKUPS_MAX: Final = 64
 """Maximum number of chunks that are looked up at the same time, if each counts by itself."""
@@ -51,8 +52,11 @@ class Rows:
         """Size and type of a page in the groups whose pages are alike and fill a row. Others' rows have leftovers."""
         return devices.regular_groups(self._core, self._config.worker_kv_bytes_per_block)
 
-    def find(self, client: Client, hashes: list[bytes]) -> int:
-        """Count the leading chunks that the node has, after it fetched what other nodes have."""
+    def find(self, client: Client, sources: list[list[bytes]]) -> int:
+        """Count the leading chunks that the node has under one of their hashes, after it fetched what other nodes have."""
+        return take_in_turns(sources, len(sources[0]), lambda hashes, first: self._find(client, hashes[first:]))
+
+    def _find(self, client: Client, hashes: list[bytes]) -> int:
         lookup = client.lookup(hashes, self._deadline)
         try:
             lookup.wait(math.inf)
@@ -69,29 +73,33 @@ class Rows:
                 yield len(lookup) > 0
                 lookup.release()
 
-    def load(self, chunks: Chunks, job: TransferJob, hashes: list[bytes]) -> int:
+    def load(self, chunks: Chunks, job: TransferJob, sources: list[list[bytes]]) -> int:
         """Load leading chunks. Returns how many were loaded."""
+        rows = job.chunk_ids
+        return take_in_turns(sources, len(rows), lambda hashes, first: self._load(chunks.client, hashes[first:], rows[first:]))
+
+    def _load(self, client: Client, hashes: list[bytes], rows: np.ndarray) -> int:
         done = 0
-        for batch, pieces in self._batches(hashes, job.chunk_ids):
-            loaded = chunks.client.load_pieces(batch, pieces, self._deadline)
+        for batch, pieces in self._batches(hashes, rows):
+            loaded = client.load_pieces(batch, pieces, self._deadline)
             done += loaded
             if loaded < len(batch):
                 break
         self._counts["loaded"] += done
         return done
 
-    def store(self, chunks: Chunks, job: TransferJob, hashes: list[bytes]) -> int:
+    def store(self, chunks: Chunks, job: TransferJob, sources: list[list[bytes]]) -> int:
         """Store chunks. Returns how many of the leading ones the node has now."""
         # vLLM does not tell its tiers how fast it computes.
         if (rate := self.misses.computed(job.keys)) is not None:
             chunks.client.computes(rate)
-        withheld = [one for one in zip(job.keys, hashes, job.chunk_ids, strict=True) if one[0] in chunks.withheld]
+        withheld = [one for one in zip(job.keys, job.chunk_ids, *sources, strict=True) if one[0] in chunks.withheld]
         self._compare(chunks, sorted(withheld, key=lambda one: chunks.withheld[one[0]]))
         if not chunks.withholding.verifier.may_store:
             return 0
         groups = [get_offload_group_idx(key) for key in job.keys]
         done = 0
-        for batch, pieces in self._batches(hashes, job.chunk_ids):
+        for batch, pieces in self._batches(sources[0], job.chunk_ids):
             layouts = layouts_of(map(self._numbers, groups[done : done + len(batch)]))
             stored = chunks.client.with_numbers(layouts).store_pieces(batch, pieces)
             for count in ("stored", "present", "refused"):
@@ -118,8 +126,11 @@ class Rows:
             return []
         return [(0, self._used, self.comparable[group][1])]
 
-    def _compare(self, chunks: Chunks, withheld: list[tuple[OffloadKey, bytes, int]]) -> None:
-        """Compare the first rank's part of computed chunks of one group with the stored ones."""
+    def _compare(self, chunks: Chunks, withheld: list[tuple[Any, ...]]) -> None:
+        """Compare the first rank's part of computed chunks of one group with the stored ones.
+
+        ``withheld``: of each, its key, its row and its hashes.
+        """
         if not withheld:
             return
         engine, used = self._core.config, self._used
@@ -128,14 +139,13 @@ class Rows:
         piece = used if engine.speculative_config else page_bytes * self._config.cache.blocks_per_chunk
         limit = tolerance(kind, quantised=engine.quant_config is not None, four_bits=devices.has_four_bits(engine))
         stored = np.empty_like(self._view[0])
-        results = []
-        for _, name, row in withheld:
-            if not chunks.client.load([name], stored, self._deadline):
+        compared = ComparedBlocks()
+        for key, row, *names in withheld:
+            if (name := next((one for one in names if chunks.client.load([one], stored, self._deadline)), None)) is None:
                 break
             ours, theirs = (torch.from_numpy(side[:used]).view(-1, piece) for side in (self._view[row], stored))
-            results.append((deviation(ours, theirs, kind), limit))
-        if comparison := Comparison.of_blocks(results):
-            chunks.withholding.verifier.record([name for _, name, _ in withheld], comparison)
+            compared.add(name if name == names[0] else None, chunks.withheld[key], (deviation(ours, theirs, kind), limit))
+        compared.record(chunks.withholding.verifier)
 
     def _batches(self, hashes: list[bytes], rows: np.ndarray) -> Iterable[tuple[list[bytes], list[tuple[int, int]]]]:
         """Hashes, and address and size of their rows."""

@@ -199,7 +199,7 @@ class WeftTier(SecondaryTierManager):  # type: ignore[misc]  # vLLM has no types
         context = transfer.req_context
         if chunks := active.requests.known(context.req_id) if load else active.requests.to_store(context.req_id):
             work = active.rows.load if load else active.rows.store
-            job.copied = self._threads[load].submit(work, chunks, transfer, chunks.hashes(job.keys, context))
+            job.copied = self._threads[load].submit(work, chunks, transfer, chunks.sources(job.keys, context))
 
     def _result(self, job_id: int) -> JobResult:
         job, done = self._running.pop(job_id), 0

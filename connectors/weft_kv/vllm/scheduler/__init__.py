@@ -130,7 +130,10 @@ class SchedulerHalf:
         self._bypassing.discard(request.request_id)
         self._due_tokens.pop(request.request_id, None)
         tracked = self._requests.pop(request.request_id, None)
-        if tracked is not None and tracked.announcement is not None:
+        if tracked is None:
+            return
+        tracked.end_borrowing()
+        if tracked.announcement is not None:
             tracked.announcement.end(tracked.progress.saved_blocks)
 
     def give_back(self, grace: float | None = None) -> None:

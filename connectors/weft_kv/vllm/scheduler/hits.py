@@ -45,7 +45,8 @@ class Hits:
         tracked.awaits_check = False
         if (prefix := self._loadable(tracked)) is None:
             self.lookups.release(tracked.request)
-        return prefix
+            tracked.end_borrowing()
+        return tracked.borrowed or prefix
 
     def find(self, prefix: Prefix, blocks: range) -> PromptLookup | None:
         """Return what the node has of these blocks; ``None`` until it has responded, and while another request loads them."""
@@ -58,9 +59,13 @@ class Hits:
             return None
         if tokens:
             loaded = range(tracked.local_tokens, tracked.local_tokens + tokens)
-            tracked.tiers = self.loads.order(tracked.prefix, found, loaded, tracked.note_failed_load)
-        tracked.progress.lookup = found.lookup
-        tracked.progress.read_lookup()
+            tracked.tiers = self.loads.order(tracked.borrowed or tracked.prefix, found, loaded, tracked.note_failed_load)
+        if tracked.borrowed is None:
+            tracked.progress.lookup = found.lookup
+            tracked.progress.read_lookup()
+        else:
+            tracked.progress.note_borrowed(tracked.borrowed)
+            tracked.end_borrowing()
         return tracked.prefix
 
     def _loadable(self, tracked: Tracked) -> Prefix | None:

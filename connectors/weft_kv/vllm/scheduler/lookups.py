@@ -48,7 +48,7 @@ class Lookups:
     def __init__(self, client: Client, deadline: float, *, shares_prefixes: bool) -> None:
         """``shares_prefixes``: a request finds any part of another's prefix on the device, not only the whole."""
         self._client = client
-        self._deadline = deadline
+        self.deadline = deadline
         self._shares_prefixes = shares_prefixes
         self._pending: dict[Request, PromptLookup] = {}
         self._keys: Counter[bytes] = Counter()
@@ -123,7 +123,7 @@ class Lookups:
                 self.release(request)
 
     def _begin(self, prefix: Prefix, blocks: range) -> PromptLookup:
-        lookup = self._client.of(prefix.owner).lookup_usable(prefix.first(blocks.stop), self._deadline, skip=blocks.start)
+        lookup = self._client.of(prefix.owner).lookup_usable(prefix.first(blocks.stop), self.deadline, skip=blocks.start)
         pending = PromptLookup(lookup, blocks.start, self._key(prefix, blocks), time.monotonic())
         self._pending[prefix.request] = pending
         self._keys[pending.key] += 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import struct
 from typing import TYPE_CHECKING
 
@@ -32,6 +33,19 @@ class Prefix:
         self._wrong = verdicts.wrong
         self.detours: dict[int, bytes] = {}
         """The blocks that have one, by position."""
+        self.is_borrowed = False
+        """Whether some of the hashes are those of engines with other settings."""
+
+    def under(self, hasher: BlockHasher) -> Prefix:
+        """Return the hashes that such engines have for the same request."""
+        return Prefix(self.request, hasher, self._tokens, [digest for _, digest in self._media], self._lookahead, self._verdicts)
+
+    def borrowed(self, hashes: list[bytes]) -> Prefix:
+        """Return a copy that has these hashes, for a load or a comparison."""
+        other = copy.copy(self)
+        other._hashes = hashes  # noqa: SLF001 - of the same class
+        other.is_borrowed = True
+        return other
 
     @property
     def is_current(self) -> bool:

@@ -46,6 +46,10 @@ class RequestPath:
         if (found := self.hits.find(prefix, blocks)) is None:
             return None
         found_blocks = max(found.found_blocks, blocks.start)
+        if self.hits.prefixes.is_borrowing(
+            tracked, prefix, range(found_blocks, blocks.stop), is_idle=not self.hits.queue.running
+        ):
+            return None
         loaded_blocks = self.checks.end_of_load(self.origins.verifier, tracked, prefix, range(blocks.start, found_blocks))
         if loaded_blocks is None:
             tracked.awaits_check = True
@@ -69,8 +73,6 @@ class RequestPath:
         if prefix is not None and not tracked.is_counted:
             tracked.is_counted = True
             self.checks.sample(self.origins.verifier, prefix, tracked.local_tokens, tokens)
-            if not tokens and prefix.lacking(tracked.local_tokens):
-                self.origins.verifier.count_request()
         self._admit(tracked)
 
     def computes(self, tracked: Tracked, tokens: range, states: list[State]) -> int | None:

@@ -36,6 +36,12 @@ class Progress:
     """Leading blocks of those that are withheld."""
     has_run: bool = False
     """Whether a step has computed the request since it got its pages."""
+    borrowed: Prefix | None = None
+    """The hashes of what it has loaded or withheld, if these are not its own."""
+
+    def note_borrowed(self, prefix: Prefix) -> None:
+        """Have all blocks saved, since they were found under other engines' hashes."""
+        self.borrowed, self.gap, self.fills_gap = prefix, 0, True
 
     def read_lookup(self) -> None:
         """Learn of a gap, if the node has answered."""
@@ -96,7 +102,14 @@ class Saves:
             progress.compared_blocks = len(complete)
             # That of the weights which have computed the blocks.
             verifier = self._origins.verifier
-            self.compare(prefix, due, lambda hashes, result: verifier.record(hashes, result) if result else None)
+
+            def record(hashes: list[bytes], result: Comparison | None) -> None:
+                if result and progress.borrowed:
+                    verifier.record_borrowed(due.stop, result)
+                elif result:
+                    verifier.record(hashes, result)
+
+            self.compare(progress.borrowed or prefix, due, record)
 
     def compare(self, prefix: Prefix, blocks: range, ended: Callable[[list[bytes], Comparison | None], None]) -> None:
         """Compare computed blocks with the stored ones. ``ended`` gets those that still had pages, and the worst result."""

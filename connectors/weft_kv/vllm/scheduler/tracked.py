@@ -10,6 +10,7 @@ from weft_kv.vllm.identity.origins import Origin, Origins
 from weft_kv.vllm.internals import device_hashes
 from weft_kv.vllm.internals.objects import Request
 from weft_kv.vllm.scheduler.announcement import Announcement
+from weft_kv.vllm.scheduler.borrowing import Borrowing
 from weft_kv.vllm.scheduler.lookups import Lookups
 from weft_kv.vllm.scheduler.prefix import Prefix
 from weft_kv.vllm.scheduler.saves import Progress
@@ -24,6 +25,12 @@ class Tracked:
     progress: Progress = field(default_factory=Progress)
     prefix: Prefix | None = None
     """``None`` until the node has said under which revision blocks are hashed."""
+    borrowing: Borrowing | None = None
+    """Its search among the blocks of other engines, while that lasts."""
+    may_borrow: bool = True
+    """It searches only once."""
+    borrowed: Prefix | None = None
+    """The hashes under which it is about to load, if not under its own."""
     announcement: Announcement | None = None
     local_tokens: int = 0
     """What the device had when the engine last asked."""
@@ -45,6 +52,12 @@ class Tracked:
     def note_failed_load(self) -> None:
         """Have the request computed."""
         self.has_failed_load = True
+
+    def end_borrowing(self) -> None:
+        """Have it load only under its own hashes."""
+        if self.borrowing is not None:
+            self.borrowing.release()
+        self.borrowing = self.borrowed = None
 
 
 class Prefixes:
@@ -70,6 +83,10 @@ class Prefixes:
         if tracked.prefix is not None and not tracked.prefix.is_current:
             self._lookups.release(request)
             tracked.prefix = None
+            tracked.end_borrowing()
+        if tracked.borrowed is not None and not self._origins.verifier.declaration.holds:
+            self._lookups.release(request)
+            tracked.end_borrowing()
         marks = {}
         if self._origins.verifier.verdicts.wrong and (prefix := self._hashed(tracked)) is not None:
             prefix.hashed(prefix.complete(request.num_tokens))
@@ -79,6 +96,26 @@ class Prefixes:
         self._marks[request.request_id] = marks
         device_hashes.take_detours(request, marks)
         return True
+
+    def is_borrowing(self, tracked: Tracked, own: Prefix, lacking: range, *, is_idle: bool) -> bool:
+        """Whether a request needs another turn, to load what other engines have of the blocks that its own hit is ``lacking``."""
+        declaration = self._origins.verifier.declaration
+        # A wrong block of its own may be the copy of a borrowed one.
+        if declaration.holds and tracked.may_borrow and lacking and not own.detours:
+            tracked.may_borrow = False
+            hashers = self._origins.borrowed_hashers(tracked.origin, tracked.request.cache_salt or "")
+            lent = filter(declaration.allows, (own.under(hasher).first(lacking.stop) for hasher in hashers))
+            client = self._origins.client.of(own.owner)
+            tracked.borrowing = Borrowing(client, [own.first(lacking.stop), *lent], lacking.start, self._lookups.deadline)
+        if (borrowing := tracked.borrowing) is None:
+            return False
+        if not borrowing.is_done(is_idle=is_idle):
+            return True
+        tracked.borrowing = None
+        if borrowing.has_borrowed:
+            self._lookups.release(tracked.request)
+            tracked.borrowed = own.borrowed(borrowing.hashes)
+        return borrowing.has_borrowed
 
     def finished(self, request: Request) -> None:
         """A request ends."""

@@ -25,6 +25,11 @@ class ProbeChecks:
     def end_of_load(self, verifier: Verifier, tracked: Tracked, prefix: Prefix, found: range) -> int | None:
         """Load all that was found, once no block of it is suspect."""
         end = found.start if verifier.checks_all else found.stop
+        if prefix.is_borrowed and tracked.prefix is not None:
+            if end == found.start or verifier.declaration.covers(end):
+                return end
+            self._probes.start(tracked.prefix, found, tracked.note_failed_load, is_sample=False, borrowed=prefix.first(end))
+            return None
         return None if self._awaits(verifier, prefix, range(found.start, end), tracked.note_failed_load) else end
 
     def _awaits(self, verifier: Verifier, prefix: Prefix, loaded: range, give_up: Callable[[], None]) -> bool:
@@ -66,6 +71,8 @@ class InlineChecks:
             self._withholding = Withholding(verifier)
         if not found:
             return found.stop
+        if prefix.is_borrowed:
+            return found.stop if verifier.declaration.covers(found.stop) and not verifier.checks_all else found.start
         if tracked.shortened_hit is None or tracked.shortened_hit[0] != found or verifier.is_wary:
             hit = prefix.first(found.stop)[found.start :]
             loaded = self._withholding.shorten(hit, lambda end: end if self._is_divisible else 0)

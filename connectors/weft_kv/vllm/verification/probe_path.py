@@ -88,7 +88,8 @@ class ProbePath:
         if tracked.prefix.complete(tokens.stop) < probe.blocks.stop:
             return 0
         probe.is_compared = True
-        self.saves.compare(tracked.prefix, probe.blocks, partial(self._compared, probe, tracked.prefix, self.origins.verifier))
+        prefix = tracked.prefix if probe.borrowed is None else tracked.prefix.borrowed(probe.borrowed)
+        self.saves.compare(prefix, probe.blocks, partial(self._compared, probe, prefix, self.origins.verifier))
         return None
 
     def finished(self, request: Request) -> None:
@@ -98,6 +99,10 @@ class ProbePath:
     def _compared(self, probe: Probe, prefix: Prefix, verifier: Verifier, hashes: list[bytes], result: Comparison | None) -> None:
         if result is None:
             self.probes.end(probe, has_result=False)
+            return
+        if prefix.is_borrowed:
+            verifier.record_borrowed(probe.blocks.stop - len(hashes) + result.right_blocks, result)
+            self.probes.end(probe, has_result=result.is_mismatch or result.right_blocks == len(hashes))
             return
         verifier.record(hashes, result, is_traceable=probe.blocks.start > 0)
         self.probes.end(probe, has_result=result.is_mismatch or result.right_blocks == len(probe.blocks))

@@ -38,6 +38,8 @@ class Probe:
     """Else requests wait for it."""
     failed: Callable[[], None]
     """Called if it ends without a comparison."""
+    borrowed: list[bytes] | None
+    """The hashes under which its prompt is compared, if not under the engine's own."""
     hidden: list[bytes] = field(default_factory=list)
     """vLLM's hashes of its blocks, while its lookup must not find them."""
     is_compared: bool = False
@@ -57,14 +59,16 @@ class Probes:
         self._open: dict[bytes, Probe] = {}
         """By their last blocks, until there is a result."""
 
-    def start(self, prefix: Prefix, blocks: range, failed: Callable[[], None], *, is_sample: bool) -> bool:
+    def start(
+        self, prefix: Prefix, blocks: range, failed: Callable[[], None], *, is_sample: bool, borrowed: list[bytes] | None = None
+    ) -> bool:
         """Have these blocks of a prompt computed with the next step. Returns whether there was room, and no such probe."""
         hashes = prefix.first(blocks.stop)[blocks.start :]
         if hashes[-1] in self._open or len(self._open) >= (1 if is_sample else PROBES_MAX):
             return False
         self._count += 1
         request = front_of(prefix.request, f"{NAME}{self._count}", prefix.tokens_for(blocks.stop))
-        self._open[hashes[-1]] = Probe(request, blocks, hashes, is_sample, failed)
+        self._open[hashes[-1]] = Probe(request, blocks, hashes, is_sample, failed, borrowed)
         self._new.append(self._open[hashes[-1]])
         return True
 
