@@ -17,9 +17,6 @@ use crate::notices::{Condemnation, EngineStart, NoticeSet};
 /// Engines that outvote one.
 const QUORUM: usize = 2;
 
-/// An engine is set apart if it was the first to find so many blocks of unknown writers wrong.
-const UNKNOWN_MAX: usize = 16;
-
 /// An engine that may not store.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Fault {
@@ -90,7 +87,6 @@ impl Judgement {
         judgement.suspects = disputes.iter().filter_map(|dispute| dispute.writer.clone()).collect();
         judgement.suspects.extend(judgement.faults.keys().cloned());
         judgement.find_doubted(notices);
-        judgement.find_unexplained_mismatches(&disputes);
         judgement
     }
 
@@ -211,18 +207,6 @@ impl Judgement {
         }
         for condemnation in &self.condemnations {
             self.doubted.remove(&condemnation.block.name());
-        }
-    }
-
-    /// No writer can be stopped then, and the blocks that an engine has not checked yet may be as wrong.
-    fn find_unexplained_mismatches(&mut self, disputes: &[Dispute]) {
-        let mut by_accuser = BTreeMap::<&EngineStart, Vec<u64>>::new();
-        for dispute in disputes.iter().filter(|dispute| dispute.writer.is_none()) {
-            by_accuser.entry(&dispute.accusers[0]).or_default().push(dispute.last_ms);
-        }
-        for (engine, times) in by_accuser.into_iter().filter(|(_, times)| times.len() >= UNKNOWN_MAX) {
-            let reason = format!("it has found {} blocks wrong, which point to no single engine", times.len());
-            self.blame(engine, times.into_iter().max().unwrap_or_default(), Standing::Apart(reason));
         }
     }
 }

@@ -131,12 +131,15 @@ fn general_mismatches_end_the_sharing() {
     assert_eq!(split.faults(), ["a apart", "b apart", "c apart", "d apart"]);
     let mut alone = Trial::default();
     assert!(alone.mismatch("a", 1, "f").mismatch("a", 2, "g").mismatch("a", 3, "h").faults().is_empty());
-    let mut inherited = Trial::default();
-    for number in 0..16 {
-        assert!(inherited.faults().is_empty());
-        inherited.mismatch("a", number, "");
+}
+
+#[test]
+fn an_engine_is_not_barred_for_finding_many_blocks_of_unknown_writers_wrong() {
+    let mut trial = Trial::default();
+    for number in 0..100 {
+        trial.mismatch("a", number, "");
     }
-    assert_eq!(inherited.faults(), ["a apart"]);
+    assert!(trial.faults().is_empty());
 }
 
 #[test]

@@ -17,6 +17,8 @@ struct Fleet {
     faulty: Vec<EngineStart>,
     /// The writer of each block.
     blocks: Vec<EngineStart>,
+    /// The leading blocks whose writers no node remembers.
+    forgotten: usize,
     notices: NoticeSet,
     has_guard: bool,
 }
@@ -41,7 +43,8 @@ impl Fleet {
         let writer = self.blocks[number].clone();
         let tenures = &self.hosts[device % self.hosts.len()];
         if (device == FAULTY) != self.faulty.contains(&writer) {
-            let mismatch = Mismatch { at_ms, block, checksum: None, by, writer: Some(writer) };
+            let writer = (number >= self.forgotten).then_some(writer);
+            let mismatch = Mismatch { at_ms, block, checksum: None, by, writer };
             if !(self.has_guard && tenures.repeats_mismatch(&mismatch, &self.notices)) {
                 self.notices.mismatches.insert(mismatch);
             }
@@ -59,10 +62,15 @@ fn play(seed: u64, has_guard: bool) -> (bool, bool) {
     let mut random = StdRng::seed_from_u64(seed);
     let hosts = vec![Tenures::default(); random.random_range(1..=3)];
     let notices = NoticeSet::default();
-    let mut fleet = Fleet { hosts, pods: Vec::new(), faulty: Vec::new(), blocks: Vec::new(), notices, has_guard };
+    let mut fleet =
+        Fleet { hosts, pods: Vec::new(), faulty: Vec::new(), blocks: Vec::new(), forgotten: 0, notices, has_guard };
     let devices = random.random_range(2..=6);
     for device in 0..devices {
         fleet.start(device, format!("first-{device}"), 0);
+    }
+    if random.random_bool(0.3) {
+        fleet.forgotten = 40;
+        fleet.blocks = (0..fleet.forgotten).map(|_| fleet.pods[random.random_range(0..2)].clone()).collect();
     }
     let mut barred = (false, false);
     for step in 1..=60 {
@@ -83,13 +91,14 @@ fn play(seed: u64, has_guard: bool) -> (bool, bool) {
 
 #[test]
 fn one_faulty_device_bars_no_healthy_engine() {
-    let seeds = 0..1000;
+    #[expect(clippy::disallowed_methods, reason = "`make sim` asks for more seeds")]
+    let seeds = 0..std::env::var("VERDICT_SEEDS").map_or(1000, |seeds| seeds.parse().unwrap());
     let mut found = 0;
     for seed in seeds.clone() {
         let (healthy, faulty) = play(seed, true);
         assert!(!healthy, "seed {seed}");
         found += u64::from(faulty);
     }
-    assert!(found > seeds.end / 2, "the faulty device was found in {found} histories");
+    assert!(found > seeds.end / 3, "the faulty device was found in {found} histories");
     assert!(seeds.into_iter().any(|seed| play(seed, false).0), "the histories need no guard");
 }
