@@ -159,7 +159,7 @@ stage-engines: versions-tools
 		test_lmcache.LMCache.test_values_of_one_server_are_found_by_another_through_the_other_node)
 
 stage-models: versions-tools
-	$(call timed,models,$(TEST_MODELS) test_checksum test_documentation test_healing test_identity test_sharing test_verification)
+	$(call timed,models,$(TEST_MODELS) test_checksum test_declarations test_documentation test_healing test_identity test_sharing test_verification)
 
 stage-versions: versions-tools
 	$(call timed,versions,$(TEST_VERSIONS))
@@ -239,7 +239,8 @@ wheel: setup versions-tools ## build a Python wheel for tests in target/engines/
 SIM_OPTIMISED = $(foreach crate,weft-sim-tests weft-metadata weft-metadata-state weft-node openraft,--config profile.dev.package.$(crate).opt-level=1)
 sim: setup ## run the deterministic simulation with thousands of seeds (SEEDS=…), or replay one (SEED=…)
 	$(if $(SEED),SEED=$(SEED) $(if $(STEPS),STEPS=$(STEPS)),SEEDS=$(SEEDS)) $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-sim-tests --test sim seeds:: -- --nocapture
-	$(if $(SEED),,CLEAR_SEEDS=40 $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-node --test node clears:: -- --include-ignored)
+	$(if $(SEED),,VERDICT_SEEDS=20000 $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-node --lib one_faulty_device)
+	$(if $(SEED),,CLEAR_SEEDS=40 $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-node --test node clears:: -- --include-ignored --nocapture)
 
 chaos: setup fault-tools ## run a cluster of real processes under load, with random faults of networks, processes and disks (needs root; SEED=…, MINUTES=…, KINDS=…)
 	$(WEFT_FOR_TESTS) --bin weft-chaos

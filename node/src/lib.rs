@@ -56,6 +56,7 @@ mod host_share;
 mod identities;
 mod inspect;
 mod inventory;
+mod json_file;
 mod keep;
 mod known_contracts;
 mod leases;

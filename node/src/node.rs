@@ -40,7 +40,7 @@ use crate::arenas::balance;
 use crate::at_rest;
 use crate::attached_engines::AttachedEngines;
 use crate::boot::Boot;
-use crate::clear::{Clears, DriveGate};
+use crate::clear::{Clears, DriveGate, Exchange};
 use crate::collectors::{Disputes, Failures, Holdings, LimitsReached};
 use crate::config::Config;
 use crate::descriptions::Descriptions;
@@ -64,8 +64,9 @@ const SESSIONS_MAX: usize = 256;
 /// Longest time until engines have attached again after a restart: they retry every two seconds.
 const RETURN_WITHIN: Duration = Duration::from_millis(2500);
 
-/// Longest time that a stop spends on recording which clears its tiers have had. That usually takes none.
-const MARKS_WITHIN: Duration = Duration::from_secs(2);
+/// Longest time that a stop spends on each of: fetching missed clears, repeating them, and recording that. Each usually
+/// takes milliseconds.
+const CLEARS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Without a `fetch_deadline`, a fetch ends when no block has arrived for so long.
 const STALL: Duration = Duration::from_secs(2);
@@ -81,6 +82,7 @@ pub struct Node {
     /// `None` without `metadata`.
     clustered: Option<Clustered>,
     clears: Arc<Clears>,
+    exchange: Arc<Exchange>,
     tasks: TaskTracker,
     _boot: Boot,
 }
@@ -227,6 +229,7 @@ impl Node {
             resp,
             clustered,
             clears: told.clears,
+            exchange: told.exchange,
             tasks: tasks.tracker,
             _boot: boot,
         })
@@ -282,9 +285,12 @@ impl Node {
         self.shared.draining.cancel();
         self.shared.metrics.draining.set(1);
         if let Some(clustered) = &self.clustered {
+            // A node that was cut off would hand cleared blocks to those that have had the clear.
+            _ = tokio::time::timeout(within.min(CLEARS_WITHIN), self.exchange.refresh()).await;
+            _ = tokio::time::timeout(within.min(CLEARS_WITHIN), self.clears.repeat()).await;
             clustered.leave(within).await;
         }
-        _ = tokio::time::timeout(within.min(MARKS_WITHIN), self.clears.finish()).await;
+        _ = tokio::time::timeout(within.min(CLEARS_WITHIN), self.clears.finish()).await;
         let Tiers { arenas, disk, .. } = &self.shared.tiers;
         if let Some(disk) = disk {
             disk.save_at_stop(arenas.ending(), within);

@@ -103,6 +103,11 @@ impl Exchange {
         {
             tokio::join!(others.list(Duration::ZERO), sleep(LISTED_WITHIN / 20));
         }
+        self.refresh().await;
+    }
+
+    /// Gets what other nodes have now.
+    pub(crate) async fn refresh(&self) {
         self.compare(WITNESSES).await;
     }
 

@@ -2,11 +2,12 @@
 //! mounted.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use weft_service::files::replace;
+
+use crate::json_file::read_or_default;
 
 const FILE: &str = "cleared.json";
 
@@ -21,7 +22,7 @@ pub(super) struct Mark {
 impl Mark {
     /// That in a folder. Without it, all clears are repeated, which only costs hits.
     pub(super) fn read(folder: &Path) -> Self {
-        fs::read(folder.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+        read_or_default(&folder.join(FILE))
     }
 
     pub(super) fn write(&self, folder: &Path) -> Result<(), String> {
@@ -50,6 +51,8 @@ impl Mark {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -2,13 +2,13 @@
 //! is taken over into the marks, and kept current for a rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use weft_service::files::replace;
 
 use super::mark::Mark;
+use crate::json_file::read_or_default;
 use crate::notices::NoticeSet;
 
 const FILE: &str = "clears.json";
@@ -25,7 +25,7 @@ pub(super) struct ReleasedRecord {
 
 impl ReleasedRecord {
     pub(super) fn read(state_dir: &Path) -> Self {
-        fs::read(state_dir.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+        read_or_default(&state_dir.join(FILE))
     }
 
     pub(super) fn write(&self, state_dir: &Path) -> Result<(), String> {

@@ -3,12 +3,12 @@
 //!
 //! So a node drops a check if an earlier engine of its own, which may have had the same device, has said the same.
 
-use std::fs;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use weft_service::files::replace;
 
+use crate::json_file::read_or_default;
 use crate::notices::{EngineStart, Match, Mismatch, NoticeSet};
 
 /// Engines that are remembered: 1,024, those of a week with a rollout every two hours.
@@ -30,7 +30,7 @@ struct Tenure {
 impl Tenures {
     /// Without the file, earlier engines count as those of other hosts.
     pub(super) fn read(state_dir: &Path) -> Self {
-        fs::read(state_dir.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+        read_or_default(&state_dir.join(FILE))
     }
 
     pub(super) fn write(&self, state_dir: &Path) -> std::io::Result<()> {

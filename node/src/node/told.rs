@@ -21,6 +21,7 @@ pub(super) struct Told {
     pub(super) notices: Arc<Notices>,
     pub(super) healing: Arc<Healing>,
     pub(super) clears: Arc<Clears>,
+    pub(super) exchange: Arc<Exchange>,
     /// Cancelled when the node has acted on the notices that it has missed. Engines are not let in before.
     pub(super) caught_up: CancellationToken,
 }
@@ -38,8 +39,8 @@ impl Told {
         let cluster = clustered.and(owner.fingerprint());
         let spreader = Spreader { notices: Arc::clone(&notices), others, objects: tiers.objects.clone(), cluster };
         tasks.spawn(Arc::clone(&notices).keep_saved());
-        let told = Self { notices, healing, clears, caught_up: CancellationToken::new() };
-        let Self { healing, clears, caught_up, .. } = told.clone();
+        let told = Self { notices, healing, clears, exchange: Arc::new(exchange), caught_up: CancellationToken::new() };
+        let Self { healing, clears, exchange, caught_up, .. } = told.clone();
         tasks.spawn(async move {
             spreader.catch_up().await;
             healing.judge();

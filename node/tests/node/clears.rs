@@ -229,11 +229,30 @@ async fn a_host_that_has_missed_more_than_the_notices_hold_keeps_its_other_block
     assert_eq!((site.held(1).await, site.is_behind(1)), ([2].into(), false));
 }
 
-/// The log of a service that clears a chat of 128,000 tokens every minute. The first chat begins with the prompt 1.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_missed_a_clear_does_not_hand_its_blocks_over() {
+    let mut site = Site::new(|config| config.drain.within = DEADLINE);
+    site.start(0).await;
+    site.start(1).await;
+    let _taker = site.fleet.engine(0, "e0").await;
+    site.store(1, 1).await;
+    site.store(1, 2).await;
+    let cut_off = site.running[1].take();
+    site.clear(Some(prompt(1)), None).await;
+    site.running[1] = cut_off;
+    site.stop(1).await;
+    assert_eq!(site.held(0).await, [2].into());
+}
+
+/// The log of a service that has cleared so many chats of 128,000 tokens. The first begins with the prompt 1.
 fn write_log(config: &Config, chats: u32) {
+    let kept = u32::try_from(config.clear_log.bytes() / 32_768).unwrap();
     let folder = config.state_dir.join("clear-log");
     fs::create_dir_all(&folder).unwrap();
-    for chat in 0..chats {
+    for chat in 0..chats.saturating_sub(kept) {
+        fs::write(folder.join((chat + 1).to_string()), []).unwrap();
+    }
+    for chat in chats.saturating_sub(kept)..chats {
         let mut keys = vec![0xee; 16 * 2000];
         for (number, key) in (2000 * chat..).zip(keys.chunks_mut(16)) {
             key[..4].copy_from_slice(&number.to_le_bytes());
@@ -252,16 +271,17 @@ fn write_log(config: &Config, chats: u32) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "writes 650 MB; `make sim` runs it"]
-async fn a_host_that_was_away_for_a_week_keeps_its_other_blocks() {
+/// What a host has that returns after so many chats were cleared, and whether it was behind.
+async fn return_after(chats: u32) -> (BTreeSet<u32>, bool) {
     let mut site = Site::new(|_| {});
     site.start(1).await;
     site.store(1, 1).await;
     site.store(1, 2).await;
     site.stop(1).await;
-    write_log(&site.configs[0], 7 * 24 * 60);
+    write_log(&site.configs[0], chats);
     site.start(0).await;
+    site.store(0, 3).await;
+    let begun = tokio::time::Instant::now();
     let telemetry = Telemetry::for_tests();
     let node = Node::bind(site.configs[1].clone(), &telemetry).await.unwrap();
     // Without optimisation, this takes longer than `eventually` waits.
@@ -269,7 +289,21 @@ async fn a_host_that_was_away_for_a_week_keeps_its_other_blocks() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     site.running[1] = Some((node, telemetry));
-    assert_eq!((site.held(1).await, site.is_behind(1)), ([2].into(), false));
+    println!("after {chats} clears, the drive has opened in {:.0?}", begun.elapsed());
+    assert_eq!((site.held(0).await, site.is_behind(0)), ([3].into(), false));
+    (site.held(1).await, site.is_behind(1))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "writes 650 MB; `make sim` runs it"]
+async fn a_host_that_was_away_for_a_week_keeps_its_other_blocks() {
+    assert_eq!(return_after(7 * 24 * 60).await, ([2].into(), false));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "writes 1 GB; `make sim` runs it"]
+async fn after_ten_times_as_many_clears_only_that_host_loses_its_blocks() {
+    assert_eq!(return_after(10 * 7 * 24 * 60).await, ([].into(), true));
 }
 
 /// An engine that backs the prompts 1 and 2, and has the prompts 3 and 4 only in the node's memory.
