@@ -41,11 +41,12 @@ PASSES = [
 class Rolling:
     """A cluster of two releases."""
 
-    def __init__(self, cluster: Cluster, binaries: dict[str, str]):
+    def __init__(self, cluster: Cluster, binaries: dict[str, str], repeats_clears: bool):
         self.cluster, self.binaries, self.stored = cluster, binaries, Stored(cluster)
         self.step = "start with the old release"
         self.releases = dict.fromkeys([*MEMBERS, *NODES, *ROUTERS], "old")
         self.tries = 0
+        self.repeats_clears = repeats_clears
 
     def prepare(self) -> None:
         """Starts everything with the old release, and stores something of each kind."""
@@ -74,7 +75,7 @@ class Rolling:
 
     def replace(self, load: Load, name: str, release: str, others: list[str]) -> None:
         """Replaces a process, and checks everything. The `others` are stopped before, and started again after it."""
-        cleared = Cleared(self.stored, self.binaries[release], name, PROBES[name]) if name in NODES else None
+        cleared = Cleared(self.stored, self.binaries[release], name, PROBES[name]) if name in NODES and self.repeats_clears else None
         began = time.monotonic()
         self.cluster.stop(*others, name)
         if cleared:
@@ -158,13 +159,16 @@ class Rolling:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--released", type=pathlib.Path, help="binary of the old release; by default, the last one is built")
+    parser.add_argument("--release", choices=RELEASES, default=RELEASES[-1], help="the old release; by default, the last one")
+    parser.add_argument("--released", type=pathlib.Path, help="its binary; by default, it is built")
     parser.add_argument("--weft", required=True, help="binary of the new release")
     parser.add_argument("--subnet", default="127.0.80", help="first three octets of the processes' addresses")
     args = parser.parse_args()
-    binaries = {"old": str((args.released or built(RELEASES[-1])).resolve()), "new": str(pathlib.Path(args.weft).resolve())}
+    binaries = {"old": str((args.released or built(args.release)).resolve()), "new": str(pathlib.Path(args.weft).resolve())}
     folder = pathlib.Path(tempfile.mkdtemp(prefix="weft-upgrade-"))
-    rolling = Rolling(Cluster(folder, args.subnet, members=len(MEMBERS), nodes=len(NODES), routers=len(ROUTERS)), binaries)
+    cluster = Cluster(folder, args.subnet, members=len(MEMBERS), nodes=len(NODES), routers=len(ROUTERS))
+    # Nodes of earlier releases keep their blocks if they are down during a clear.
+    rolling = Rolling(cluster, binaries, repeats_clears=RELEASES.index(args.release) >= RELEASES.index("03f06e94"))
     # The processes have to end with this one.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("rolling.py: stopped"))
     at, began = None, time.monotonic()
