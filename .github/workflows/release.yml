@@ -10,13 +10,7 @@ env:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
-    steps:
-      - uses: actions/checkout@v5
-      - run: |
-          git config --global --add safe.directory "$PWD"
-          bash .ci/run
+    uses: ./.github/workflows/test.yml
 
   build:
     strategy:
