@@ -103,7 +103,7 @@ JUNIT = target/nextest/default/junit.xml
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
-	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
+	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
 
 up: setup $(if $(ENGINE),engine-tools) ## build weft, start a cluster on loopback, and replay a workload without and with weft (ENGINE=vllm: chat with real engines; MODEL=…)
 	@echo "Building weft. The first time, this takes 5 to 15 minutes on two cores, and 'make test' uses the same build ..."
@@ -175,7 +175,7 @@ stage-gpu: versions-tools
 
 stage-chart: chart-tools
 	$(call timed,chart,WEFT=$(BUILT)/debug/weft PROGRAMS=$(BUILT)/debug PYTHONPATH=tests/skips \
-		target/chart/venv/bin/pytest -q -p no:cacheprovider -p note_skips tests/chart tests/packages)
+		target/chart/venv/bin/pytest -q -p no:cacheprovider -p note_skips tests/chart tests/packages tests/release)
 
 engines: setup wheel ## run tests with real engines on a CPU (installs vLLM, SGLang and LMCache, 4 GB)
 	@command -v redis-cli >/dev/null || $(call install,redis-tools)
@@ -251,9 +251,13 @@ soak: setup fault-tools ## run the same cluster for two hours with few faults, a
 	@mkdir -p target/soak
 	@$(BUILT)/debug/weft-chaos --soak --span $(MINUTES)m $(if $(SEED),--seed $(SEED)) --weft $(BUILT)/debug/weft --state target/soak
 
-upgrade: setup ## replace the processes of the last release, one by one and under load, with those of this version, and back (RELEASED=its binary; else it is built once)
+upgrade: setup ## replace the processes of the last release, one by one and under load, with those of this version, and back (RELEASED=its binary; else it is built once; ARGS='--release COMMIT')
 	$(WEFT_FOR_TESTS)
-	@tests/upgrade/rolling.py --weft $(BUILT)/debug/weft $(if $(filter command,$(origin RELEASED)),--released $(RELEASED))
+	@tests/upgrade/rolling.py --weft $(BUILT)/debug/weft $(if $(filter command,$(origin RELEASED)),--released $(RELEASED)) $(ARGS)
+
+.PHONY: release-check
+release-check: ## run every check that this machine can, for a day on two cores; goes on where it has stopped (ARGS='whole sim', or --table)
+	@tests/release/run.py $(ARGS)
 
 .PHONY: network rdma
 network: setup fault-tools ## fetch between two nodes over four slow links, beside one, and while one is lost (needs root)

@@ -74,7 +74,7 @@ def main() -> None:
             figures = " | ".join(f"{one.turns_per_minute:.0f} ({one.ttft:.1f} s)" for one in row)
             print(f"| {cell.host} | {cell.memory:g} | {cell.logs} | {figures} | {ratio:.2f} |", flush=True)
     if missed:
-        sys.exit(f"\nIn {missed} of {len(cells)} rows, the defaults miss the goal of {goal}.")
+        sys.exit(f"\nmissed goals: {goal} times the best other, in {missed} of {len(cells)} rows")
 
 
 if __name__ == "__main__":
