@@ -35,7 +35,7 @@ def always_writing_back():
     """The engine backs every block. It claims so large a device that the node never learns which blocks are cold."""
     client = attachment.Client
     with (
-        mock.patch("weft_kv.vllm.scheduler.save_budget.SaveBudget.allows", lambda *_, **__: True),
+        mock.patch("weft_kv.save_budget.SaveBudget.allows", lambda *_, **__: True),
         mock.patch.object(attachment, "Client", lambda *args, **more: client(*args, **more | {"device_blocks": 1 << 28})),
     ):
         yield

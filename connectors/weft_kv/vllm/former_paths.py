@@ -11,7 +11,7 @@ MOVED: Final = {
     "identity": "adapters configuration content_by_name contract origins weights",
     "internals": """core descriptions device_hashes devices free_pages groups hooks layers layout loaded media request_queue
         versions""",
-    "scheduler": """admission announcement backed_blocks held_pages loads lookups prefills prefix recalls saves speed tier_events
+    "scheduler": """admission announcement backed_blocks held_pages loads lookups prefills prefix saves speed tier_events
         tracked transfers write_backs""",
     "verification": "checks probes samples",
     "worker": "comparison device job_thread numbers pages rank_orders rows streams",
@@ -19,6 +19,7 @@ MOVED: Final = {
 """The modules that each package has taken over."""
 
 _PATHS: Final = {f"weft_kv.vllm.{name}": f"weft_kv.vllm.{package}.{name}" for package in MOVED for name in MOVED[package].split()}
+_PATHS["weft_kv.vllm.recalls"] = "weft_kv.recalls"
 
 
 class _Importer(MetaPathFinder, Loader):

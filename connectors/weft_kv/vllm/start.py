@@ -12,6 +12,7 @@ from vllm.config import VllmConfig
 
 from weft_kv._native import Contract
 from weft_kv.attachment import endpoint_of
+from weft_kv.recalls import Recalls
 from weft_kv.settings import Settings
 from weft_kv.vllm.identity.contract import derive
 from weft_kv.vllm.identity.origins import Origins
@@ -30,7 +31,6 @@ from weft_kv.vllm.scheduler.hits import Hits
 from weft_kv.vllm.scheduler.loads import Loads
 from weft_kv.vllm.scheduler.lookups import Lookups
 from weft_kv.vllm.scheduler.prefills import Prefills
-from weft_kv.vllm.scheduler.recalls import Recalls
 from weft_kv.vllm.scheduler.request_path import RequestPath
 from weft_kv.vllm.scheduler.saves import Saves
 from weft_kv.vllm.scheduler.tier_events import TierEvents

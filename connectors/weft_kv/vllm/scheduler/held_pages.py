@@ -13,17 +13,14 @@ from functools import partial
 from typing import Final
 
 from weft_kv.errors import call_all
+from weft_kv.save_budget import SAVE_BYTES_PER_SECOND, SaveBudget
 from weft_kv.vllm.internals.kv_cache import KvCache
 from weft_kv.vllm.internals.objects import Page, Request
 from weft_kv.vllm.internals.request_queue import RequestQueue
 from weft_kv.vllm.orders import LoadOrder, Orders, Outcome, Report, SaveOrder
-from weft_kv.vllm.scheduler.save_budget import SaveBudget
 
 NEEDED_SECONDS_MAX: Final = 0.05
 """Longest that a save keeps pages for which the engine waits, beyond the time that copying should take."""
-
-SAVE_BYTES_PER_SECOND: Final = 2e9
-"""Speed that saves should have at least: one core copies and sums several times as much."""
 
 ORDER_SECONDS_MAX: Final = 60.0
 """Age at which an order, or a report of it, counts as lost."""
@@ -99,7 +96,9 @@ class HeldPages:
         def end(outcomes: list[Outcome]) -> None:
             put_back()
             self.borrowed_pages -= borrowed
-            self.save_budget.record(max(outcomes, key=lambda one: one.seconds), is_reserved=order.is_write_back)
+            slowest = max(outcomes, key=lambda one: one.seconds)
+            stored_bytes = slowest.stored_bytes if slowest.is_done else 0
+            self.save_budget.record(slowest.seconds, stored_bytes, is_reserved=order.is_write_back)
             ended(outcomes)
 
         order.number = self._add(_OpenOrder(end, pages, saved_bytes))

@@ -11,13 +11,14 @@ from collections.abc import Collection, Mapping
 from itertools import islice
 from typing import Final
 
+from weft_kv.recalls import Recalls
+from weft_kv.save_budget import SAVE_BYTES_PER_SECOND
 from weft_kv.vllm.internals.kv_cache import KvCache
 from weft_kv.vllm.internals.objects import Request
 from weft_kv.vllm.internals.request_queue import RequestQueue
 from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.scheduler.backed_blocks import BackedBlock, BackedBlocks
-from weft_kv.vllm.scheduler.held_pages import SAVE_BYTES_PER_SECOND, HeldPages
-from weft_kv.vllm.scheduler.recalls import Recalls
+from weft_kv.vllm.scheduler.held_pages import HeldPages
 
 ORDER_STEPS: Final = 2
 """Steps that are scheduled after an order, before its end is known: one is queued while another runs."""

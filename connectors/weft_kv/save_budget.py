@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from weft_kv.vllm.orders import Outcome
-
+SAVE_BYTES_PER_SECOND: Final = 2e9
+"""Speed that saves should have at least: one core copies and sums several times as much."""
 BUSY_SHARE: Final = 0.5
 """Of a saving thread's time. It also waits for the engine's steps, and at a busier one most write-backs would queue."""
 BURST_SECONDS: Final = 5.0
@@ -39,14 +39,14 @@ class SaveBudget:
         """Set the time aside for a later write-back."""
         self._spend(backed_bytes * self._byte_seconds)
 
-    def record(self, slowest: Outcome, *, is_reserved: bool) -> None:
+    def record(self, seconds: float, stored_bytes: int, *, is_reserved: bool) -> None:
         """A save has ended. The speed is fitted by least squares, so that large saves count most: write-backs are large."""
         if not is_reserved:
-            self._spend(slowest.seconds)
-        if slowest.is_done and slowest.stored_bytes and slowest.seconds:
-            weight = slowest.stored_bytes**2
+            self._spend(seconds)
+        if stored_bytes and seconds:
+            weight = stored_bytes**2
             self._weight = self._weight * DECAY + weight
-            self._byte_seconds += (slowest.seconds / slowest.stored_bytes - self._byte_seconds) * weight / self._weight
+            self._byte_seconds += (seconds / stored_bytes - self._byte_seconds) * weight / self._weight
 
     def _spend(self, seconds: float) -> None:
         now = self._clock()
