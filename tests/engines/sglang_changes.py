@@ -123,3 +123,18 @@ def rename_the_scheduler() -> None:
     from sglang.srt.managers.scheduler import Scheduler
 
     Scheduler.__name__ = "Planner"
+
+
+def fail_in_last_rank(method: str, told: Path) -> None:
+    """A method of the linker's copies raises in the last rank while the file `told` exists."""
+    from torch import distributed
+    from weft_kv.sglang.linker.rank import Rank
+
+    original = getattr(Rank, method)
+
+    def failing(*args, **kwargs):
+        if told.exists() and distributed.get_rank() == distributed.get_world_size() - 1:
+            raise RuntimeError("the device has failed")
+        return original(*args, **kwargs)
+
+    setattr(Rank, method, failing)

@@ -15,6 +15,7 @@ import sglang.srt.models.registry  # noqa: F401
 from safetensors.torch import load_file
 from sglang.srt.entrypoints import engine as entrypoint
 from sglang.srt.managers import io_struct
+from weft_kv import sglang_flags
 
 import cpu_hicache  # noqa: F401 - makes the cache run on a CPU
 from sglang_process import PAGE
@@ -58,7 +59,7 @@ def backend(weft: dict) -> dict:
 class Engine(entrypoint.Engine):
     """SGLang, with the calls that tests make. `weft`: its settings; `None` for no hierarchical cache, empty for no storage."""
 
-    def __init__(self, model: Path, weft: dict | None = None, **settings) -> None:
+    def __init__(self, model: Path, weft: dict | None = None, *, is_linked: bool = False, **settings) -> None:
         # By default, each rank would need its own NUMA node.
         cores = ",".join(map(str, sorted(os.sched_getaffinity(0))))
         ranks = settings.get("tp_size", 1) * settings.get("dp_size", 1) * settings.get("pp_size", 1)
@@ -67,6 +68,8 @@ class Engine(entrypoint.Engine):
         multiprocessing.set_start_method("fork", force=True)
         multiprocessing.set_start_method = lambda *_args, **_kwargs: None
         cache = ({} if weft is None else HIERARCHICAL) | (backend(weft) if weft else {})
+        if is_linked and weft:
+            cache = sglang_flags.for_host_tier({"page_size": PAGE, "pp_size": 1, "nnodes": 1} | settings, weft)
         super().__init__(model_path=str(model), **ON_CPU | cache | settings)
 
     def call(self, function, *args, **kwargs):
@@ -84,6 +87,12 @@ class Engine(entrypoint.Engine):
             "cached": meta["cached_tokens"],
             "rank": meta.get("dp_rank"),
         }
+
+    def complete_all(self, prompts: list[list[int]], tokens: int) -> list[tuple[int, list[int]]]:
+        """Sends all at once. Returns the cached tokens and the response of each."""
+        greedy = {"temperature": 0, "max_new_tokens": tokens, "ignore_eos": True}
+        answers = self.generate(input_ids=prompts, sampling_params=greedy)
+        return [(one["meta_info"]["cached_tokens"], one["output_ids"]) for one in answers]
 
     def forget(self) -> None:
         """Empties SGLang's own cache, which succeeds once all pages are stored."""

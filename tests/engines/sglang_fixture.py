@@ -26,12 +26,14 @@ class SglangFixture:
 
     model: ClassVar[dict] = {}
     """Arguments of `tiny_model.make`."""
+    memory = "24MiB"
+    """What a node has for it."""
 
     @classmethod
     def setUpClass(cls):
         cls.root = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
         tiny_model.make(cls.root / "model", **cls.model)
-        cls.cluster = Cluster(os.environ["ENGINES_WEFT"], cls.root / "cluster", contract_memory="24MiB")
+        cls.cluster = Cluster(os.environ["ENGINES_WEFT"], cls.root / "cluster", contract_memory=cls.memory)
         cls.addClassCleanup(cls.cluster.stop)
 
     def weft(self, node: int = 1, **more) -> dict:

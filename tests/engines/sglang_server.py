@@ -9,6 +9,7 @@ import sys
 
 from sglang.launch_server import run_server
 from sglang.srt.disaggregation.nixl import conn
+from sglang.srt.plugins import load_plugins
 from sglang.srt.server_args import prepare_server_args
 
 import cpu_hicache  # noqa: F401 - makes the cache run on a CPU
@@ -17,4 +18,5 @@ import cpu_hicache  # noqa: F401 - makes the cache run on a CPU
 conn.normalize_kv_mem_kinds = conn._normalize_kv_mem_kinds = lambda _kinds, count: ["DRAM"] * count  # noqa: SLF001
 
 if __name__ == "__main__":
+    load_plugins()
     run_server(prepare_server_args(sys.argv[1:]))

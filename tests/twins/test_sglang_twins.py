@@ -50,5 +50,11 @@ class Sglang(unittest.TestCase):
     def test_one_rank(self):
         self.compare()
 
+    def test_as_host_tier(self):
+        self.compare(is_linked=True)
+
+    def test_as_host_tier_with_two_ranks(self):
+        self.compare(is_linked=True, tp_size=2)
+
     def test_two_ranks(self):
         self.compare(tp_size=2)

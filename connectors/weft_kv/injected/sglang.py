@@ -1,64 +1,65 @@
-"""Adds weft as the storage of the hierarchical cache to the arguments of SGLang. This is weft's plugin of SGLang."""
+"""Weft's plugin of SGLang: adds weft to its arguments, if the flag ``--weft`` or the pod's label asks for that."""
 
 from __future__ import annotations
 
 import argparse
 import importlib
-import json
 import logging
-from typing import Any, Final
+from typing import Any
 
-from weft_kv.endpoint import Address
+from weft_kv import endpoint, off, sglang_flags
 from weft_kv.injected import failures
 from weft_kv.injected.start import Start
 
 logger = logging.getLogger("sglang.weft")
 
-PAGE_TOKENS: Final = 64
-"""A page is a block of weft. SGLang's default of one token would make each a few kilobytes."""
-
-EXCLUSIVE: Final = ("hicache_storage_backend", "disable_radix_cache", "enable_lmcache", "enable_unified_cache_external_linker")
-"""Arguments with which SGLang takes no further storage."""
-
 
 def install() -> None:
     """Step in where the command line becomes the server's arguments."""
-    if (start := Start.of_pod()) is None:
-        return
-    failures.watch(logging.getLogger("sglang"))
+    if start := Start.of_pod():
+        failures.watch(logging.getLogger("sglang"))
     arguments = importlib.import_module("sglang.srt.server_args").ServerArgs
-    create = arguments.from_cli_args.__func__
+    declare, create = arguments.add_cli_args, arguments.from_cli_args.__func__
+
+    def add_cli_args(parser: argparse.ArgumentParser) -> None:
+        declare(parser)
+        sglang_flags.declare(parser)
 
     def from_cli_args(cls: type, args: argparse.Namespace) -> Any:  # noqa: ANN401 - SGLang's
         try:
-            args = argparse.Namespace(**vars(args) | _changes(start, vars(args)))
+            args = argparse.Namespace(**vars(args) | (_of_pod(start, vars(args)) if start else _of_flag(vars(args))))
         except Exception:
             logger.exception("weft is off, and the engine runs without it: its arguments are not as weft expects")
         return create(cls, args)
 
+    arguments.add_cli_args = staticmethod(add_cli_args)
     arguments.from_cli_args = classmethod(from_cli_args)
 
 
-def _changes(start: Start, given: dict[str, Any]) -> dict[str, Any]:
+def _of_flag(given: dict[str, Any]) -> dict[str, Any]:
+    if (settings := given.get("weft")) is None:
+        return {}
+    if reason := sglang_flags.conflict(given):
+        off.report(logger, endpoint.placed(settings, _address(given), None, owner=off), reason, models=_models(given))
+        return {}
+    return sglang_flags.for_host_tier(given, settings)
+
+
+def _of_pod(start: Start, given: dict[str, Any]) -> dict[str, Any]:
     start.await_signal()
     if "WeftStorage" in (given["hicache_storage_backend_extra_config"] or ""):
         return {}
-    if reason := _conflict(given) or start.begin(hosts=given["nnodes"]):
-        models = [] if given["node_rank"] else [given["served_model_name"] or given["model_path"]]
-        start.leave_out(logger, reason, Address(given["host"], given["port"], bool(given["ssl_certfile"])), models)
+    if reason := sglang_flags.conflict(given) or start.begin(hosts=given["nnodes"]):
+        start.leave_out(logger, reason, _address(given), _models(given))
         return {}
-    backend = {"backend_name": "weft", "module_path": "weft_kv.sglang", "class_name": "WeftStorage", "interface_v1": 1}
-    return {
-        "page_size": given["page_size"] or PAGE_TOKENS,
-        "enable_hierarchical_cache": True,
-        "hicache_storage_backend": "dynamic",
-        "hicache_storage_backend_extra_config": json.dumps(backend | {"weft": start.settings}),
-    }
+    if (settings := given.get("weft")) is not None:
+        return sglang_flags.for_host_tier(given, start.settings | settings)
+    return sglang_flags.for_storage(given, start.settings)
 
 
-def _conflict(given: dict[str, Any]) -> str:
-    if name := next(filter(given.get, EXCLUSIVE), None):
-        return f"SGLang takes no further storage with --{name.replace('_', '-')}: leave that out"
-    if given.get("disaggregation_mode") == "decode":
-        return "an SGLang that only decodes has no prefix cache: remove the label weft/inject from its pod"
-    return ""
+def _address(given: dict[str, Any]) -> endpoint.Address:
+    return endpoint.Address(given["host"], given["port"], bool(given["ssl_certfile"]))
+
+
+def _models(given: dict[str, Any]) -> list[str]:
+    return [] if given["node_rank"] else [given["served_model_name"] or given["model_path"]]

@@ -14,9 +14,12 @@ from sglang.srt.mem_cache import radix_cache
 from weft_kv.sglang.log import logger
 from weft_kv.sglang.page_names import names_of
 from weft_kv.sglang.pools import KV
-from weft_kv.sglang.prefills import Prefills, tag_of
+from weft_kv.sglang.prefills import tag_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from weft_kv._native import Client
     from weft_kv.sglang.hooks import Hooks
     from weft_kv.sglang.session import Session
 
@@ -27,12 +30,16 @@ FINISHING: Final = ("cache_finished_req", "checkpoint")
 class Announcer:
     """Announces the requests of an engine, in its first rank."""
 
-    def __init__(self, scheduler: Any, session: Session, hooks: Hooks, prefills: Prefills, *, names_pairs: bool) -> None:
+    def __init__(
+        self, scheduler: Any, session: Session, hooks: Hooks, prefills: Callable[[Client, Any], None], *, names_pairs: bool
+    ) -> None:
+        """``prefills`` announces those of a batch."""
         cache = scheduler.tree_cache
         self._session = session
         self._prefills = prefills
         self._names_pairs = names_pairs
         self._writes_through = getattr(getattr(cache, "cache_controller", None), "write_policy", None) == "write_through"
+        self._is_linked = getattr(cache, "linker", None) is not None
         self._has_failed = False
         self._arrived: Any = None
         hooks.add(scheduler, "_prefetch_kvcache", after=self._announce_prompt)
@@ -56,7 +63,7 @@ class Announcer:
         if access and (blocks := self._blocks(request, request.origin_input_ids, access.revision)) is not None:
             # SGLang does not store pages again that it has itself, even if the node has evicted them.
             on_device = request.prefix_len if hasattr(request, "prefix_len") else len(request.prefix_indices)
-            is_stored = self._writes_through and not on_device and not request.host_hit_length
+            is_stored = self._is_linked or (self._writes_through and not on_device and not request.host_hit_length)
             access.client.announce_prompt(tag, len(request.origin_input_ids), blocks, stored=is_stored)
             if self._sees_ends:
                 request.weft_announced = (tag, len(blocks), access)
@@ -65,7 +72,7 @@ class Announcer:
 
     def _announce_prefills(self, batch: Any, *_others: Any) -> None:
         if batch.forward_mode.is_extend() and (access := self._session.access(wait=False)):
-            self._prefills.announce(access.client, batch)
+            self._prefills(access.client, batch)
 
     def _before_caching(self, request: Any, *_others: Any) -> None:
         if getattr(request, "weft_announced", None) and request.finished():

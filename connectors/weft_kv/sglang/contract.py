@@ -31,16 +31,10 @@ class Placement(NamedTuple):
     """The contract of the first host, from whose hashes those of further hosts are derived."""
 
 
-def check(config: HiCacheStorageConfig, settings: Settings) -> None:
+def check(config: HiCacheStorageConfig) -> None:
     """Raise ``UnsupportedError`` if weft cannot serve this engine."""
     if not hasattr(utils, "storage_namespace_seed"):
         message = "page names of this SGLang do not include salts and adapters, so these would share pages: upgrade SGLang"
-        raise UnsupportedError(message)
-    if settings.require_salt:
-        message = "require_salt is not supported: SGLang does not tell its storage whether a request has a salt"
-        raise UnsupportedError(message)
-    if not (config.extra_config or {}).get("interface_v1"):
-        message = "the extra configuration lacks 'interface_v1': set it to 1, or SGLang passes pages in another order"
         raise UnsupportedError(message)
     if config.attn_cp_size * config.dcp_size > 1:
         message = "context parallelism is not supported, only tensor, pipeline and data parallelism"

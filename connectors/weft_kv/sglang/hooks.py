@@ -18,10 +18,7 @@ class Hooks:
         self, owner: object, name: str, *, before: Callable[..., None] | None = None, after: Callable[[], None] | None = None
     ) -> None:
         """Call ``before`` with the values of a method's arguments, and ``after`` when it has returned."""
-        original = getattr(owner, name, None)
-        if not callable(original):
-            message = f"this SGLang has no {type(owner).__name__}.{name}, by which weft sees weights and adapters change"
-            raise UnsupportedError(message)
+        original = _method(owner, name)
 
         def hook(*args: object, **kwargs: object) -> object:
             self._notify(name, before, *args, *kwargs.values())
@@ -29,6 +26,11 @@ class Hooks:
             self._notify(name, after)
             return result
 
+        self.replace(owner, name, hook)
+
+    def replace(self, owner: object, name: str, hook: Callable[..., object]) -> None:
+        """Have a function that never raises take the place of a method."""
+        original = _method(owner, name)
         setattr(owner, name, hook)
         self._installed.append((owner, name, original, hook))
 
@@ -45,3 +47,11 @@ class Hooks:
                 observer(*values)
             except Exception as error:
                 self._on_error(name, error)
+
+
+def _method(owner: object, name: str) -> Callable[..., object]:
+    method: object = getattr(owner, name, None)
+    if not callable(method):
+        message = f"this SGLang has no {type(owner).__name__}.{name}, by which weft follows its weights, requests and cache"
+        raise UnsupportedError(message)
+    return method

@@ -46,6 +46,7 @@ class Pages:
         self.pools = pools
         self.page_size: int = pools[0].page_size
         """Pool indices of a page."""
+        self.contract = placement.contract
         self._placement = placement
         self._settings = settings
         self._counts = counts

@@ -63,7 +63,7 @@ class Session:
         weights: Weights,
         counts: Counter[str],
     ) -> None:
-        contract.check(config, settings)
+        contract.check(config)
         self.settings = settings
         self.weights = weights
         self.is_first = ranks.rank == 0
@@ -109,6 +109,11 @@ class Session:
                 return None
             borrowed = revisions.borrowed if comparison.verifier.declaration.holds else ()
             return Access(client, revisions.own, comparison, borrowed)
+
+    def may_store(self, revision: str | None) -> bool:
+        """Whether new pages belong to this revision, and the engine is trusted. Only the first rank learns that it is not."""
+        access = self.access(wait=False)
+        return access is not None and access.revision == revision and access.comparison.verifier.may_store
 
     def count_request(self, reason: str | None) -> None:
         """Count a request if its pages are not shared, for its own reason or that of the engine. Does not wait."""

@@ -16,11 +16,10 @@ from typing import TYPE_CHECKING, Any
 
 from sglang.srt.mem_cache import hicache_storage
 
-from weft_kv import endpoint, off
-from weft_kv.errors import logged
 from weft_kv.injected import failures
 from weft_kv.settings import Settings
 from weft_kv.sglang.hooks import Hooks
+from weft_kv.sglang.listing import Listing
 from weft_kv.sglang.log import logger
 from weft_kv.sglang.ranks import Ranks, new_store
 from weft_kv.sglang.scheduler import Observer, find_scheduler
@@ -53,6 +52,15 @@ def _guarded(miss: Callable[[list[Any]], object] = lambda _: None) -> Callable[[
     return decorate
 
 
+def _check(config: Any, settings: Settings) -> None:
+    if settings.require_salt:
+        message = "require_salt needs --weft: SGLang does not tell its storage whether a request has a salt"
+        raise UnsupportedError(message)
+    if not (config.extra_config or {}).get("interface_v1"):
+        message = "the extra configuration lacks 'interface_v1': set it to 1, or SGLang passes pages in another order"
+        raise UnsupportedError(message)
+
+
 def _no_pages(keys: list[str]) -> list[bool]:
     return [False] * len(keys)
 
@@ -74,7 +82,7 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         self._pools: dict[str, HostKVCache] = {}
         self._hooks = Hooks(self._turn_off)
         self._scheduler = find_scheduler()
-        self._placed: dict[str, Any] = {}
+        self._listing = Listing(self._scheduler, self._config)
         self._observer: Observer | None = None
         self._cache: Cache | None = None
         """``None`` when weft is off."""
@@ -170,7 +178,7 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         """Leave the cluster."""
         self._hooks.remove()
         self._detach()
-        endpoint.release(self)
+        self._listing.release()
 
     @_guarded()
     def _prepare(self) -> None:
@@ -182,7 +190,7 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         ranks = Ranks(self._config, new_store())
         if self._off.locked():
             return
-        settings = Settings.read(self._extra())
+        settings = Settings.read(self._listing.settings())
         if self._scheduler is not None:
             self._observer = Observer(self._scheduler, self._hooks, ranks, settings.revision)
 
@@ -193,11 +201,13 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         from weft_kv.sglang.session import Session
 
         engine = Engine.of(self._scheduler)
+        _check(self._config, settings)
         weights = self._observer.weights if self._observer else Weights(lambda: "of the contract", "", has_computed=False)
         session = Session(self._config, settings, self._pools, engine, ranks, weights, self.counts)
         self._cache = Cache(session)
         if self._observer:
-            announcer = Announcer(self._scheduler, session, self._hooks, self._cache.prefills, names_pairs=engine.names_pairs)
+            prefills = self._cache.prefills.announce
+            announcer = Announcer(self._scheduler, session, self._hooks, prefills, names_pairs=engine.names_pairs)
             if session.is_first:
                 Detours(self._scheduler, session, self._hooks, names_pairs=engine.names_pairs)
 
@@ -222,18 +232,6 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         done = way(name, keys, indices) if has_room else 0
         return [position < done for position in range(len(keys))]
 
-    def _extra(self) -> Any:
-        given = (getattr(self._config, "extra_config", None) or {}).get("weft", {})
-        with logged(logger, "cannot find out where the engine listens: set 'endpoint' and 'url'"):
-            from weft_kv.sglang.engine import data_rank
-
-            arguments = self._scheduler.server_args
-            address = endpoint.Address(arguments.host, arguments.port, bool(arguments.ssl_certfile))
-            # Only the first rank registers the engine. The node does not go by the name that the others give.
-            is_first = not self._config.tp_rank and not self._config.pp_rank
-            self._placed = self._placed or endpoint.placed(given, address, data_rank(), owner=self if is_first else None)
-        return self._placed or given
-
     def _detach(self) -> None:
         cache, self._cache = self._cache, None
         if self._observer:
@@ -246,25 +244,7 @@ class WeftStorage(hicache_storage.HiCacheStorage):  # type: ignore[misc]  # SGLa
         if not self._off.acquire(blocking=False):
             return
         self._detach()
-        models: list[str] = []
-        extra = self._extra()
-        rank = None
-        # What has failed may be one of these.
-        with logged(logger, "cannot tell routers which models the engine serves"):
-            arguments = self._scheduler.server_args
-            # Only the node of the first rank registers the engine.
-            if self._config.tp_rank or self._config.pp_rank:
-                extra = {name: value for name, value in extra.items() if name != "model"}
-            else:
-                models = [arguments.served_model_name or arguments.model_path]
-        with logged(logger, "cannot tell routers the engine's data-parallel rank"):
-            from weft_kv.sglang.engine import data_rank
-
-            rank = data_rank()
-        if isinstance(error, UnsupportedError):
-            off.report(logger, extra, str(error), models=models, data_rank=rank)
-        else:
-            off.report(logger, extra, f"{where} failed ({type(error).__name__}: {error})", error, models=models, data_rank=rank)
+        self._listing.report_off(where, error)
 
 
 # A method that a later SGLang declares abstract must not keep it from starting.

@@ -1,0 +1,189 @@
+"""Carries out what SGLang asks of its host tier, in step with the other ranks.
+
+Whatever fails in one rank turns weft off there, and counts as a miss in all. So no failure may skip a call of the ``Group``.
+"""
+
+# ruff: noqa: ANN401 - SGLang has no types here
+
+from __future__ import annotations
+
+import re
+import time
+import weakref
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from weft_kv.sglang.hooks import Hooks
+from weft_kv.sglang.linker.group import Group
+from weft_kv.sglang.linker.orders import Hit, WriteBack
+from weft_kv.sglang.linker.saves import Saves
+from weft_kv.sglang.linker.tree import EVICT, Tree
+from weft_kv.sglang.transfers import NEEDS_IDLE
+
+if TYPE_CHECKING:
+    from weft_kv.sglang.linker.connection import Connection
+    from weft_kv.sglang.linker.planner import Planner
+    from weft_kv.sglang.linker.rank import Rank
+
+Result = TypeVar("Result")
+
+RESTS: Final = re.compile(f"{NEEDS_IDLE.pattern}|PauseGeneration")
+"""Types of the messages after which the engine has no cache, or takes no steps."""
+
+
+class Tier:
+    """One rank's. ``ready`` records what the device has to finish before its pages are copied."""
+
+    def __init__(self, scheduler: Any, group: Group, connection: Connection, ready: Callable[[], Any]) -> None:
+        self.saves = Saves()
+        self._cache = scheduler.tree_cache
+        self._tree = Tree(self._cache)
+        self._group = group
+        self._connection = connection
+        self._ready = ready
+        self._requests: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
+        self._inserting: Any = None
+        """The request whose pages SGLang is putting into its tree."""
+
+    def install(self, scheduler: Any, hooks: Hooks) -> None:
+        """Follow what the linker's interface does not tell."""
+        hooks.add(scheduler, "_prefetch_kvcache", before=self._queue)
+        hooks.add(scheduler, "_request_dispatcher", before=self._before_message)
+        hooks.add(self._cache, "check_hicache_events", before=self._begin_step)
+        hooks.add(self._cache, "checkpoint", before=self._before_insert, after=self._after_insert)
+        hooks.add(self._cache, EVICT, before=self._before_eviction)
+        hooks.replace(self._cache, "check_prefetch_progress", self._may_run)
+
+    def loadable(self, rid: str, pages: int) -> int:
+        """Return how many of the pages after its hit on the device a request loads."""
+        hit = _hit_of(self._requests.get(rid))
+        return min(pages, hit.end - hit.on_device)
+
+    def load(self, rid: str, names: list[str], indices: Any) -> bool:
+        """Load these, in all ranks or in none."""
+        request, begun = self._requests[rid], time.monotonic()
+        hit = _hit_of(request)
+
+        def copy(rank: Rank) -> bool:
+            self._ready().synchronize()
+            return hit.scope is not None and rank.load(hit.scope, names, rank.pool.pages_of(indices))
+
+        if not self._group.all(is_done=bool(self._copy(copy))):
+            return False
+        request.weft_loaded = set(names)
+        pages = range(hit.on_device, hit.on_device + len(names))
+        self._plan(lambda planner: planner.record_load(request, pages, time.monotonic() - begun))
+        return True
+
+    def save(self, names: list[str], indices: Any) -> None:
+        """Begin to save pages that have entered the tree. Those that fail are offered again with the next request."""
+        scope, loaded = _hit_of(self._inserting).scope, getattr(self._inserting, "weft_loaded", ())
+        ready = self._copy(lambda rank: self._ready() if scope is not None and rank.may_save(scope) else None)
+        if scope is None or ready is None:
+            self.saves.add(lambda: False)
+            return
+        first = next((at for at, name in enumerate(names) if name not in loaded), len(names))
+
+        def copy(rank: Rank) -> bool:
+            ready.synchronize()
+            saved = rank.save(scope, names[first:], rank.pool.pages_of(indices)[first:])
+            self._connection.record_save(saved, is_reserved=False)
+            return saved.is_done
+
+        self.saves.add(lambda: bool(self._copy(copy)))
+
+    def hand_over(self, seconds: float) -> None:
+        """Write back what only the device has, the latest first, and back nothing any more."""
+        self.saves.settle()
+        until = time.monotonic() + seconds
+        while self._write_back(lambda planner: planner.backed.take_latest() if time.monotonic() < until else []):
+            pass
+        self._plan(lambda planner: planner.backed.drop_all())
+
+    def reset(self) -> None:
+        """SGLang empties its tree, whose memory may be gone already."""
+        self.saves.clear()
+        self._plan(lambda planner: planner.reset())
+
+    def _queue(self, request: Any, *_others: Any) -> None:
+        request.weft_hit, request.weft_loaded = Hit(), ()
+        self._plan(lambda planner: planner.forget(request))
+        # A streaming session keeps its pages outside of the tree.
+        if not getattr(request.session, "streaming", False):
+            self._requests[request.rid] = request
+
+    def _may_run(self, handle: Any) -> bool:
+        if (request := self._requests.get(handle.rid)) is None:
+            return True
+        self._connection.attempt("identifying the weights", self._connection.refresh_weights)
+        lacking = self._connection.attempt("matching a prompt", lambda: self._tree.match(request))
+        planned = None if lacking is None else self._plan(lambda planner: planner.hit(request, lacking))
+        hit = request.weft_hit = self._group.share(planned) or Hit()
+        if hit.checked:
+            self._tree.limit(request, hit.end)
+        return not hit.is_pending
+
+    def _before_insert(self, request: Any, up_to: int, *_others: Any) -> None:
+        self._inserting = request
+        hit, end = _hit_of(request), up_to // self._tree.page_size
+        self._plan(lambda planner: planner.extend(request, end))
+        # The insert replaces computed pages by those that the tree has.
+        pages = range(max(hit.end, self._tree.shared_pages(request)), min(end, hit.end + len(hit.checked)))
+        if not pages or (scope := hit.scope) is None or not self.saves.has_room_to_compare:
+            return
+
+        def read(rank: Rank) -> Callable[[], None]:
+            self._ready().synchronize()
+            names = hit.checked[pages.start - hit.end : pages.stop - hit.end]
+            return rank.comparison(scope, names, rank.pool.pages_of(self._tree.indices_of(request, pages)))
+
+        if compare := self._copy(read):
+            self.saves.add_comparison(lambda: self._connection.attempt("comparing pages", compare))
+
+    def _after_insert(self) -> None:
+        request, self._inserting = self._inserting, None
+        self._plan(lambda planner: planner.record_insert(request))
+
+    def _begin_step(self) -> None:
+        self._plan(lambda planner: planner.lookups.begin_step())
+        self._write_back(lambda planner: planner.backed.take_recalled())
+
+    def _before_eviction(self, leaf: int, *_others: Any) -> None:
+        self._write_back(lambda planner: planner.evict(leaf))
+
+    def _before_message(self, message: Any, *_others: Any) -> None:
+        if RESTS.search(type(message).__name__):
+            self.hand_over(self._connection.deadline)
+            # SGLang refuses these messages until it has taken the results of all saves.
+            self._cache.check_hicache_events()
+
+    def _write_back(self, order: Callable[[Planner], list[WriteBack]]) -> bool:
+        """Returns whether there was anything to write."""
+        if not (orders := self._group.share(self._plan(order) or None)):
+            return False
+
+        def copy(rank: Rank) -> None:
+            self._ready().synchronize()
+            for scope, node, names in orders:
+                pages = self._tree.find(names, node)
+                found = [name for name in names if name in pages]
+                saved = rank.save(scope, found, [pages[name] for name in found], is_write_back=True)
+                self._connection.record_save(saved, is_reserved=True)
+
+        self._copy(copy)
+        # The node takes a write-back only while the block is backed.
+        self._group.all(is_done=True)
+        self._plan(lambda planner: planner.backed.end_write_backs())
+        return True
+
+    def _plan(self, decide: Callable[[Planner], Result]) -> Result | None:
+        planner = self._connection.attempt("attaching", self._connection.planner)
+        return None if planner is None else self._connection.attempt("planning", lambda: decide(planner))
+
+    def _copy(self, copy: Callable[[Rank], Result]) -> Result | None:
+        rank = self._connection.rank
+        return None if rank is None else self._connection.attempt("copying pages", lambda: copy(rank))
+
+
+def _hit_of(request: Any) -> Hit:
+    return getattr(request, "weft_hit", Hit())

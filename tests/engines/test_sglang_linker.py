@@ -1,0 +1,214 @@
+"""A real SGLang with weft as its host tier (`--weft`) responds as one without, and its node adds to its device."""
+
+import signal
+import subprocess
+import sys
+import unittest
+from functools import partial
+from typing import ClassVar
+
+import sglang_changes
+import tiny_model
+from processes import await_that
+from sglang_fixture import HIT, SglangFixture, prompt
+from sglang_process import PAGE, SglangProcess
+
+DEVICE = 4096
+"""Tokens of an engine's own cache."""
+LONG = 512
+
+
+class Linked(SglangFixture):
+    """Engines compute in float32, so that a response does not depend on its batch."""
+
+    split: ClassVar[dict] = {}
+    """Settings of SGLang."""
+
+    def start(self, model: str = "model", **settings) -> SglangProcess:
+        return super().start(model, is_linked=True, dtype="float32", **self.split | settings)
+
+    def expected(self, prompts: list[list[int]]) -> list[list[int]]:
+        plain = self.start()
+        responses = [tokens for _, tokens in plain.complete_all(prompts, 4)]
+        plain.stop()
+        return responses
+
+    def in_turn(self, engine: SglangProcess, prompts: list[list[int]]) -> list[tuple[int, list[int]]]:
+        return [engine.complete_all([text], 4)[0] for text in prompts]
+
+
+class Memory(Linked):
+    """A node has as much memory as a device."""
+
+    memory = "4MiB"
+
+    def test_memory_adds_to_the_device_and_other_engines_get_what_only_that_has(self):
+        # One and a half times the size of either.
+        prompts = [prompt(LONG + 1) for _ in range(3 * DEVICE // 2 // LONG)]
+        expected = self.expected(prompts)
+        hits = [(LONG, tokens) for tokens in expected]
+        weft = {"verify_share": 0, "model": "adds"}
+        home = self.engine(weft=weft)
+        self.assertEqual(self.in_turn(home, prompts), [(0, tokens) for tokens in expected])
+        self.assertEqual(self.in_turn(home, prompts), hits, "each is loaded just after the device has evicted it")
+
+        other = self.engine(weft=weft | {"node": 2})
+        self.assertEqual(self.in_turn(other, prompts[-4:]), hits[-4:])
+        self.assertGreater(self.cluster.metric(1, "weft_node_recalled_blocks_total"), 0)
+
+
+class OneRank(Memory, unittest.TestCase):
+    def test_without_write_backs_the_same_prompts_do_not_fit(self):
+        prompts = [prompt(LONG + 1) for _ in range(3 * DEVICE // 2 // LONG)]
+        engine = self.engine(weft={"verify_share": 0, "model": "repeats", "write_back": False})
+        self.in_turn(engine, prompts)
+        self.assertLess(sum(cached for cached, _ in self.in_turn(engine, prompts)), DEVICE + LONG)
+
+    def test_a_burst_beyond_device_and_memory_is_served_while_the_daemon_hangs_and_dies(self):
+        system = prompt(4 * PAGE)
+        prompts = [system + prompt(size) for size in [700, 90, 3500, 1200, 300, 2000] * 2]
+        expected = self.expected(prompts)
+        engine = self.engine(weft={"node": 2, "model": "burst", "deadline": 1.0, "load_deadline": 2.0}, chunked_prefill_size=512)
+        self.addCleanup(self.cluster.start_again, 2)
+        for fault in (None, None, signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL):
+            if fault:
+                self.cluster.signal(2, fault)
+            self.assertEqual([tokens for _, tokens in engine.complete_all(prompts, 4)], expected, fault)
+        self.assertNotIn("weft is off", engine.log.read_text())
+        engine.forget()
+
+
+class TwoRanks(Memory, unittest.TestCase):
+    split: ClassVar[dict] = {"tp_size": 2}
+
+    def test_a_failure_in_one_rank_is_a_miss_in_all(self):
+        prompts = [prompt(LONG + 1) for _ in range(3 * DEVICE // 2 // LONG)]
+        expected = self.expected(prompts)
+        for method in ("load", "save"):
+            with self.subTest(method):
+                told = self.root / method
+                changes = [partial(sglang_changes.fail_in_last_rank, method, told)]
+                engine = self.engine(weft={"verify_share": 0, "model": method}, changes=changes)
+                self.in_turn(engine, prompts)
+                told.touch()
+                self.assertEqual([tokens for _, tokens in self.in_turn(engine, prompts * 2)], expected * 2)
+                self.assertIn("weft is off", engine.log.read_text())
+                engine.forget()
+                engine.stop()
+
+
+class Requests(Linked, unittest.TestCase):
+    def test_pages_follow_salts_and_weights(self):
+        tiny_model.make(self.root / "retrained", seed=1)
+        engine, text = self.engine(weft={"verify_share": 0}), prompt()
+        first = self.ask(engine, text)[1]
+        self.assertEqual(self.ask(engine, text), (HIT, first))
+        self.assertEqual([self.ask(engine, text, cache_salt="acme") for _ in range(2)], [(0, first), (HIT, first)])
+        engine.update_from_disk(self.root / "retrained")
+        cached, second = self.ask(engine, text)
+        self.assertEqual((cached, second == first), (0, False))
+        engine.update_from_disk(self.root / "model")
+        self.assertEqual(self.ask(engine, text)[1], first)
+        engine.update_from_disk(self.root / "retrained")
+        self.assertEqual(self.ask(engine, text), (HIT, second))
+
+    def test_require_salt_shares_nothing_without_one(self):
+        engine, text = self.start(weft=self.weft(require_salt=True)), prompt()
+        self.await_cache(engine, cache_salt="acme")
+        self.assertEqual([self.ask(engine, text)[0] for _ in range(2)], [0, 0])
+
+    def test_a_wrong_system_prompt_is_found_although_the_device_keeps_it(self):
+        system = prompt(HIT)
+        chats = [system + prompt(8) for _ in range(20)]
+        right = self.expected(chats)
+        faulty = self.engine(weft={"model": "healing"}, changes=[partial(sglang_changes.damage, -2.0)])
+        self.ask(faulty, chats[0])
+        faulty.stop()
+        engine = self.engine(weft={"model": "healing"})
+        responses = self.in_turn(engine, chats[:8])
+        self.assertNotEqual([tokens for _, tokens in responses], right[:8])
+        await_that("it is found", lambda: "stored KV deviates" in engine.log.read_text())
+        self.assertEqual([tokens for _, tokens in self.in_turn(engine, chats[8:])], right[8:])
+
+    def test_honest_pages_raise_no_alarm_in_any_chunk(self):
+        texts = [prompt(20 * PAGE + 9) for _ in range(4)]
+        one = self.engine(weft={"model": "honest"})
+        responses = [self.ask(one, text) for text in texts]
+        one.stop()
+        two = self.engine(weft={"model": "honest", "verify_share": 1}, chunked_prefill_size=7 * PAGE)
+        verified = partial(self.cluster.metric, 1, "weft_node_verified_tokens_total")
+        before = verified()
+        self.assertEqual([self.ask(two, text) for text in texts], responses)
+        await_that("all are compared", lambda: verified() - before >= 80 * PAGE)
+        self.assertNotIn("stored KV deviates", two.log.read_text())
+
+    def test_nan_is_never_served(self):
+        text = prompt()
+        faulty = self.start(weft=self.weft(model="nan"), changes=[partial(sglang_changes.damage, float("nan"))])
+        refused = partial(self.cluster.metric, 1, "weft_node_non_finite_blocks_total")
+        await_that("it is refused", lambda: self.ask(faulty, text, tokens=1) and refused())
+        self.assertEqual(self.ask(self.engine(weft={"model": "nan"}), text)[0], 0)
+
+    def test_data_parallel_ranks_share(self):
+        engine, text = self.start(weft=self.weft(verify_share=0), dp_size=2), prompt()
+        for rank in range(2):
+            self.await_cache(engine, routed_dp_rank=rank)
+        tokens = self.ask(engine, text, routed_dp_rank=0)[1]
+        self.assertEqual(self.ask(engine, text, routed_dp_rank=1), (HIT, tokens))
+
+    def test_an_engine_serves_if_weft_cannot_start(self):
+        tiny_model.make(self.root / "windows", layers=3, window=64, family="mellum")
+        without_library = [partial(sglang_changes.hide_module, "weft_kv._native")]
+        for model, weft, changes, reason in (
+            ("windows", {}, [], "cannot copy this model's SWAKVPool"),
+            ("model", {"sockett": "x"}, [], "unknown settings ['sockett']"),
+            ("model", {}, without_library, "weft_kv._native"),
+        ):
+            with self.subTest(reason):
+                engine, text = self.start(model, weft=self.weft(**weft), changes=changes), prompt()
+                first, second = engine.complete(text), engine.complete(text)
+                self.assertEqual(second, first | {"cached": HIT})
+                engine.forget()
+                self.assertRegex(engine.log.read_text(), "weft is off")
+                self.assertIn(reason, engine.log.read_text())
+                engine.stop()
+
+
+class Flag(unittest.TestCase):
+    PROGRAM = """
+import sys
+from sglang.srt.plugins import load_plugins
+from sglang.srt.server_args import prepare_server_args
+load_plugins()
+for line in sys.argv[1:]:
+    try:
+        given = prepare_server_args(["--model-path", "dummy", *line.split()])
+    except SystemExit:
+        print("refused")
+    else:
+        linker = given.unified_cache_external_linker_config
+        print(linker["linker_extra_config"] if linker else given.hicache_storage_backend, given.page_size)
+"""
+
+    def test_it_chooses_the_linker_where_that_works(self):
+        lines = {
+            "": "None None",
+            "--weft": "{} 64",
+            '--weft {"tenant":"a"} --page-size 32': "{'tenant': 'a'} 32",
+            "--weft --pp-size 2": "dynamic 64",
+            "--weft --enable-hierarchical-cache": "dynamic 64",
+            "--weft --disable-radix-cache": "None None",
+            "--weft tenant=a": "refused",
+        }
+        done = subprocess.run([sys.executable, "-c", self.PROGRAM, *lines], capture_output=True, text=True, check=True)
+        self.assertEqual(done.stdout.splitlines(), list(lines.values()), done.stderr)
+        for text in (
+            "because of --pp-size",
+            "no further storage with --disable-radix-cache",
+            "expected nothing, or a JSON object",
+        ):
+            self.assertIn(text, done.stderr)
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)
