@@ -8,6 +8,7 @@ import io
 import json
 import os
 import random
+import re
 import string
 import subprocess
 import sys
@@ -258,9 +259,14 @@ class Everything(Conversations):
         node = 1 if first.endpoint == "real-2" else 2
         prefetched = self.cluster.metric(node, "weft_node_prefetched_blocks_total")
         turn = chat.go_on()
-        self.assertGreaterEqual(turn.cached, first.prompt_tokens - BLOCK)
+        await_that("it is prefetched", lambda: self.cluster.metric(node, "weft_node_prefetched_blocks_total") > prefetched)
+        if turn.cached < first.prompt_tokens - BLOCK:
+            # The tiny model computes this prompt in about the time of its fetch, and the node gives up a load that falls behind.
+            late = re.compile(r'weft_router_computed_tokens_total\{application="moved".*reason="too_slow".*\} [1-9]')
+            await_that("the report says that the load was too slow", lambda: late.search(page(f"{Router.admin}/metrics")))
+            print("computed, since the load was too slow", file=sys.stderr)
+            return
         self.assertLessEqual(abs(turn.predicted - turn.cached), 3 * BLOCK, "the response's blocks may not be listed yet")
-        self.assertGreater(self.cluster.metric(node, "weft_node_prefetched_blocks_total"), prefetched)
         self.is_reported("moved", [first, turn, chat.go_on()], "peer")
 
     def test_8_a_kept_prompt_survives_a_flood(self):
