@@ -50,7 +50,7 @@ class Sources(unittest.TestCase):
         files = [
             file
             for file in ROOT.rglob("*.py")
-            if file.parent.name != "internals" and "sglang" not in {file.parent.name, file.stem}
+            if file.parent.name != "internals" and "sglang" not in {*file.relative_to(ROOT).parts, file.stem}
         ]
         self.assertIn(ROOT / "vllm/connector.py", files)
         for file in files:
