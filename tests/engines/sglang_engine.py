@@ -14,7 +14,7 @@ from pathlib import Path
 import sglang.srt.models.registry  # noqa: F401
 from safetensors.torch import load_file
 from sglang.srt.entrypoints import engine as entrypoint
-from sglang.srt.managers import io_struct
+from sglang.srt.managers import io_struct, tokenizer_manager
 from weft_kv import sglang_flags
 
 import cpu_hicache  # noqa: F401 - makes the cache run on a CPU
@@ -98,6 +98,11 @@ class Engine(entrypoint.Engine):
         """Empties SGLang's own cache, which succeeds once all pages are stored."""
         while not self.flush_cache().success:
             time.sleep(0.05)
+
+    def end_schedulers(self) -> None:
+        """As a server does after SIGTERM."""
+        self.tokenizer_manager._dispatch_to_scheduler(io_struct.ShutdownReq())  # noqa: SLF001
+        tokenizer_manager.wait_for_schedulers_to_exit()
 
     def clear(self) -> None:
         assert self.loop.run_until_complete(self.tokenizer_manager.clear_hicache_storage()).success

@@ -64,6 +64,16 @@ class OneRank(Memory, unittest.TestCase):
         self.in_turn(engine, prompts)
         self.assertLess(sum(cached for cached, _ in self.in_turn(engine, prompts)), DEVICE + LONG)
 
+    def test_an_engine_that_stops_writes_back_what_only_it_has(self):
+        prompts = [prompt(LONG + 1) for _ in range(3 * DEVICE // 2 // LONG)]
+        weft = {"verify_share": 0, "model": "stops"}
+        first = self.engine(weft=weft)
+        responses = self.in_turn(first, prompts)
+        self.assertGreater(self.cluster.metric(1, "weft_node_device_only_blocks"), 0)
+        first.end_schedulers()
+        first.stop()
+        self.assertEqual(self.in_turn(self.engine(weft=weft), prompts[-4:]), [(LONG, tokens) for _, tokens in responses[-4:]])
+
     def test_a_burst_beyond_device_and_memory_is_served_while_the_daemon_hangs_and_dies(self):
         system = prompt(4 * PAGE)
         prompts = [system + prompt(size) for size in [700, 90, 3500, 1200, 300, 2000] * 2]

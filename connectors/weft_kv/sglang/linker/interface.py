@@ -22,8 +22,8 @@ from weft_kv.sglang.linker.tier import Tier
 from weft_kv.sglang.scheduler import find_scheduler
 from weft_kv.sglang.unsupported import UnsupportedError
 
-STOP_SECONDS: Final = 30.0
-"""Time for write-backs when the engine stops."""
+STOP_SECONDS: Final = 10.0
+"""Time for write-backs when the engine stops. SGLang 1.0.1 kills its schedulers after 15 s."""
 
 
 class WeftLinker(UnifiedCacheLinker):  # type: ignore[misc]  # SGLang has no types here
