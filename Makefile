@@ -116,8 +116,8 @@ else
 	@$(call real,$(BUILT)/debug,up)
 endif
 
-rivals: engine-tools fault-tools $(if $(PROGRAMS),,release) ## replay agents on real engines, alone and with weft, vLLM's offloading and LMCache (TRACE=…; MODEL=…; ARGS='--only weft'; PROGRAMS=folder of built ones)
-	@$(call real,$(or $(PROGRAMS),$(dir $(RELEASED))),rivals) $(if $(TRACE),--trace '$(TRACE)')
+rivals: $(if $(filter sglang,$(ENGINE)),versions-tools,engine-tools) fault-tools $(if $(PROGRAMS),,release) ## replay agents on real engines, alone and with weft, vLLM's offloading and LMCache (ENGINE=sglang: and its HiCache; TRACE=…; MODEL=…; ARGS='--only weft'; PROGRAMS=folder of built ones)
+	@$(call real,$(or $(PROGRAMS),$(dir $(RELEASED))),rivals) $(if $(ENGINE),--engine '$(ENGINE)') $(if $(TRACE),--trace '$(TRACE)')
 
 report: engine-tools build ## check `weft report` against real engines: their counters, a run without nodes, and other sizes of memory (ARGS='--seed 1')
 	@$(call real,$(BUILT)/debug,report)
@@ -443,7 +443,7 @@ $(LINTERS)/cargo-nextest/bin/cargo-nextest: | linters
 
 # What vLLM needs of Debian.
 engine-tools:
-	@[ "$(or $(ENGINE),vllm)" = vllm ] || { echo "ENGINE is '$(ENGINE)': expected vllm, or nothing for simulated engines"; exit 1; }
+	@[ "$(or $(ENGINE),vllm)" = vllm ] || [ "$(ENGINE) $(MAKECMDGOALS)" = "sglang rivals" ] || { echo "ENGINE is '$(ENGINE)': expected vllm, or nothing for simulated engines"; exit 1; }
 	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)
 	@# vLLM's kernels for CPUs link it.
 	@PATH=$$PATH:/sbin ldconfig -p | grep -q libnuma || $(call install,libnuma1)

@@ -12,8 +12,10 @@ from harness.settings import connector_config
 
 import throttle
 from deployment import Deployment, Router
-from engine import PAGE_TOKENS, url
+from engine import PAGE_TOKENS, Engine, url
+from engine_sglang import SglangEngine
 from testbed import HOSTS, Testbed
+from workloads import Workload
 
 LMCACHE_PORT = 5555
 VALKEY_PORT = 6379
@@ -41,6 +43,15 @@ class OwnCaches:
 
     def start(self, stack: contextlib.ExitStack) -> None:
         """Start its processes, which `stack` will stop."""
+
+    def engine(self, host: int, workload: Workload, device_tokens: int) -> Engine | SglangEngine:
+        """Start a host's engine."""
+        sizes = [
+            f"--max-model-len={workload.context_tokens}",
+            f"--max-num-batched-tokens={workload.step_tokens}",
+            f"--num-gpu-blocks-override={device_tokens // PAGE_TOKENS + 1}",
+        ]
+        return Engine(self._testbed, host, self._logs, self.connector(host), [*sizes, *self.options], self.variables(host))
 
     def save_metrics(self) -> None:
         """Write its metrics beside the logs."""

@@ -76,6 +76,10 @@ class Engine(Process):
         """Wait until it serves."""
         self.wait_until(lambda: page(f"{self.url}/health") is not None, READY_SECONDS)
 
+    def computed_tokens(self) -> int:
+        """Count the prompt tokens that it has computed."""
+        return self.prompt_tokens()["local_compute"]
+
     def prompt_tokens(self) -> Counter[str]:
         """Return its prompt tokens so far, by vLLM's names for their sources. It is empty if the engine does not answer."""
         tokens: Counter[str] = Counter()

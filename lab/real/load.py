@@ -12,6 +12,7 @@ from tqdm import tqdm
 
 from deployment import Router
 from engine import Engine
+from engine_sglang import SglangEngine
 from traffic import Request, Turn
 
 REQUEST_SECONDS = 600
@@ -26,7 +27,7 @@ class Response:
     ttft_seconds: float
 
 
-def complete(server: Engine | Router, turn: Turn, extra: Mapping[str, object]) -> Response:
+def complete(server: Engine | SglangEngine | Router, turn: Turn, extra: Mapping[str, object]) -> Response:
     """Send one request. Ends the script if it fails."""
     body = {"prompt": turn.prompt, "max_tokens": turn.output_tokens, "temperature": 0, "ignore_eos": True, **extra}
     data = json.dumps(body | {"stream": True, "return_token_ids": True}).encode()

@@ -9,6 +9,8 @@ import sys
 from dataclasses import asdict, replace
 from pathlib import Path
 
+import caches
+import caches_sglang
 import ideal
 import recorded
 import results
@@ -16,29 +18,37 @@ import testbed as testbeds
 import throttle
 import traffic
 import workloads
-from caches import ARMS
 from engine import PAGE_TOKENS
 from script import run_script, step
 from testbed import HOSTS
 from trial import Measurement, Trial
-from workloads import SITUATIONS, Situation
+from workloads import Situation
+
+ARMS = caches.ARMS | caches_sglang.ARMS
+SITUATIONS = {"vllm": workloads.SITUATIONS, "sglang": workloads.WITH_SGLANG}
 
 
 def arguments() -> argparse.Namespace:
     """Read the command line."""
     parser = argparse.ArgumentParser(prog="make rivals ARGS=", description=__doc__)
     testbeds.add_arguments(parser, "target/rivals", testbeds.TINY)
+    parser.add_argument("--engine", choices=SITUATIONS, default="vllm", help="default: %(default)s")
     parser.add_argument("--trace", type=Path, help="sessions to replay instead of generated ones")
     parser.add_argument("--only", nargs="*", choices=ARMS, help="measure only these, and keep the others' last results")
-    parser.add_argument("--situations", nargs="+", choices=SITUATIONS, help="default: all; for a trained model on a CPU, equal")
+    parser.add_argument("--situations", nargs="+", help="default: all; for a trained model on a CPU, equal")
     parser.add_argument("--unthrottled", action="store_true", help="do not slow links and drives down to the pace of a CPU")
     parser.add_argument("--runs", type=int, default=1, choices=range(1, 10), metavar="1-9", help="of each replay (default: 1)")
-    return parser.parse_args()
+    args = parser.parse_args()
+    if unknown := set(args.situations or ()) - SITUATIONS[args.engine].keys():
+        parser.error(f"no situation {sorted(unknown)} with {args.engine}: choose from {', '.join(SITUATIONS[args.engine])}")
+    return args
 
 
 def prepare(args: argparse.Namespace) -> Trial:
     """Get the model and the requests."""
     testbed = testbeds.prepare(args)
+    if args.engine == "sglang" and testbed.gpus:
+        sys.exit("ENGINE=sglang runs only on a machine without GPUs: SGLang is not installed for them")
     is_throttled = not testbed.gpus and not args.unthrottled
     if is_throttled:
         throttle.enter_own_network()
@@ -81,8 +91,9 @@ def main() -> None:
     """Measure the caches, and write the table and the picture."""
     args = arguments()
     trial = prepare(args)
-    names = args.situations or (["equal"] if trial.workload is workloads.SAMPLE else SITUATIONS)
-    wanted = [(SITUATIONS[name], arm) for name in names for arm in SITUATIONS[name].arms if args.only is None or arm in args.only]
+    situations = SITUATIONS[args.engine]
+    names = args.situations or (["equal"] if trial.workload is workloads.SAMPLE else situations)
+    wanted = [(situations[name], arm) for name in names for arm in situations[name].arms if args.only is None or arm in args.only]
     replays = {folder_of(trial, situation, arm): (situation, ARMS[arm]) for situation, arm in wanted}
     # The caches take turns, so that a change of the machine's speed affects all.
     for number, (run, folder) in enumerate(itertools.product(range(args.runs), replays), 1):
@@ -93,11 +104,11 @@ def main() -> None:
             outdated.unlink()
         (folder / f"result-{run}.json").write_text(json.dumps(asdict(measurement)))
 
-    comparisons = [one for situation in SITUATIONS.values() if (one := compare(trial, situation)).by_arm]
-    table, state = results.table(comparisons), trial.testbed.state
-    (state / "rivals.md").write_text(table + "\n")
-    (state / "rivals.svg").write_text(results.picture(comparisons))
-    print(f"\n{table}\n\ntable and picture: {state}/rivals.md, rivals.svg")
+    comparisons = [one for situation in situations.values() if (one := compare(trial, situation)).by_arm]
+    table, stem = results.table(comparisons), trial.testbed.state / ("rivals" if args.engine == "vllm" else "rivals-sglang")
+    stem.with_suffix(".md").write_text(table + "\n")
+    stem.with_suffix(".svg").write_text(results.picture(comparisons))
+    print(f"\n{table}\n\ntable and picture: {stem}.md, {stem.name}.svg")
 
 
 if __name__ == "__main__":

@@ -12,9 +12,12 @@ import load
 import traffic
 from caches import OwnCaches
 from engine import PAGE_TOKENS, Engine
+from engine_sglang import SglangEngine
 from testbed import HOSTS, Testbed
 from traffic import Request, Turn
 from workloads import MOVES, Situation, Workload
+
+Server = Engine | SglangEngine
 
 
 @dataclass
@@ -49,12 +52,11 @@ class Trial:
         moves, alone = MOVES * situation.is_disturbed, half * situation.is_growing
         requests = traffic.route(self.turns_in(situation), HOSTS, is_sticky=arm.is_sticky, moves=moves, alone=alone)
         measurement = Measurement(0, 0, [], [])
-        engines: dict[int, Engine] = {}
+        engines: dict[int, Server] = {}
 
         def start_engines(hosts: Sequence[int]) -> float:
             for host in hosts:
-                options = [*self._options(situation), *arm.options]
-                engines[host] = Engine(self.testbed, host, logs, cache.connector(host), options, cache.variables(host))
+                engines[host] = cache.engine(host, self.workload, situation.device * self.workload.device_tokens)
                 stack.callback(engines[host].stop)
             for host in hosts:
                 engines[host].wait_until_ready()
@@ -78,14 +80,7 @@ class Trial:
             cache.save_metrics()
         return measurement
 
-    def _options(self, situation: Situation) -> list[str]:
-        return [
-            f"--max-model-len={self.workload.context_tokens}",
-            f"--max-num-batched-tokens={self.workload.step_tokens}",
-            f"--num-gpu-blocks-override={situation.device * self.workload.device_tokens // PAGE_TOKENS + 1}",
-        ]
-
-    def _warm_up(self, engine: Engine) -> float:
+    def _warm_up(self, engine: Server) -> float:
         """Return the tokens a second at which an engine computes a prompt of the mean length."""
         load.complete(engine, Turn(traffic.tokens("first", PAGE_TOKENS - 1), 1, 0), {})
         length = sum(len(turn.prompt) for _, turn in self.turns) // len(self.turns)
@@ -93,13 +88,13 @@ class Trial:
         load.complete(engine, Turn(traffic.tokens(engine.name, length), 1, 0), {})
         return length / (time.monotonic() - began)
 
-    def _replay(self, requests: Sequence[Request], engines: dict[int, Engine], cache: OwnCaches, into: Measurement) -> None:
+    def _replay(self, requests: Sequence[Request], engines: dict[int, Server], cache: OwnCaches, into: Measurement) -> None:
         def send(request: Request) -> load.Response:
             hint = cache.hint(request.last_host) if request.host != request.last_host else {}
             return load.complete(cache.router or engines[request.host], request.turn, {"model": self.testbed.model, **hint})
 
         def computed_tokens() -> int:
-            return sum(engine.prompt_tokens()["local_compute"] for engine in engines.values()) + cache.hidden_tokens()
+            return sum(engine.computed_tokens() for engine in engines.values()) + cache.hidden_tokens()
 
         pids = [*cache.pids(), *(engine.pid for engine in engines.values())]
         tokens_before, cpu_before = computed_tokens(), cpu_seconds(pids)

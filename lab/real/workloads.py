@@ -1,6 +1,6 @@
 """What `make rivals` sends, and to engines and caches of which sizes."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 MOVES = 0.05
 """Share of the turns that go to the other host in a disturbed run."""
@@ -62,4 +62,13 @@ SITUATIONS = {
     "equal-disturbed": Situation("equal, disturbed", (*DISTURBED, "lazy"), is_disturbed=True),
     "eight-disturbed": Situation("eight times, disturbed", DISTURBED, memory=8, is_disturbed=True),
     "drive": Situation("equal with an ample drive, disturbed", ("sticky", "nodes"), drive=32, is_disturbed=True),
+}
+
+WITH_SGLANG = {
+    name: replace(SITUATIONS[name], arms=arms)
+    for name, arms in {
+        "equal": ("sglang", "hicache", "sglang-storage", "sglang-nodes", "sglang-weft"),
+        "larger": ("hicache", "sglang-nodes"),
+        "equal-disturbed": ("hicache", "sglang-nodes"),
+    }.items()
 }
