@@ -123,12 +123,14 @@ def is_aborted(request: Request) -> bool:
 
 
 def front_of(request: Request, name: str, tokens: int) -> Request:
-    """Return a request for so many tokens of another. Models cannot take a part of their media, so these bring all tokens."""
+    """Return a request for so many tokens of another. Models cannot take a part of their media, so it has all or none."""
     has_media = any(feature.mm_position.offset < tokens for feature in request.mm_features)
+    if has_media:
+        tokens = max(tokens, *(feature.mm_position.offset + feature.mm_position.length + 1 for feature in request.mm_features))
     pooling = request.pooling_params and request.pooling_params.clone()
     return Request(
         name,
-        list(request.all_token_ids[: request.num_tokens if has_media else tokens]),
+        list(request.all_token_ids[:tokens]),
         None if pooling else SamplingParams(max_tokens=1, temperature=0.0, detokenize=False),
         pooling,
         arrival_time=request.arrival_time,
