@@ -41,7 +41,7 @@ class Settings:
     extend_loads: bool = True
     """That time counts from the last block, while loading is faster than computing. Off by default if it is set."""
     write_back: bool = True
-    """Let a node that lacks room drop what vLLM's device has, and save it again before the device evicts it."""
+    """Let a node that lacks room drop what the engine's device has, and save it again before the device evicts it."""
     staging_bytes: int = 64 << 20
     """Size of each of the buffers, one for loads and one for saves, through which bytes are copied."""
 

@@ -107,7 +107,7 @@ class WeftLinker(UnifiedCacheLinker):  # type: ignore[misc]  # SGLang has no typ
         pool = DevicePool(self._params.token_to_kv_pool_allocator.get_kvcache())
         self._config.is_mla_model = pool.is_latent
         tier = Tier(self._scheduler, self._group, self._connection, self.record_transfer_ready)
-        tier.install(self._scheduler, self._connection.hooks)
+        tier.install(self._connection.hooks)
         self._tier = tier
         self._connection.start(pool)
 

@@ -12,7 +12,7 @@ LOOKUPS_MAX: Final = 64
 """Maximum number of open lookups: a long queue should not pin all of the node's memory. Further requests wait."""
 
 LOOKUP_WAIT: Final = 0.002
-"""Seconds that a step waits for new lookups in all. A node answers from memory in a tenth of that."""
+"""Seconds to wait for a new lookup, or for an old one while no request runs. If that fails, a step waits for no other."""
 
 PINNED_SECONDS_MAX: Final = 10.0
 """Seconds after which an answered lookup is released: its request was aborted, or waits for room. It begins again later."""
@@ -26,11 +26,12 @@ class Lookups:
         self._deadline = deadline
         self._since: dict[Prompt, float] = {}
         """When each was last known to have no answer."""
-        self._wait = LOOKUP_WAIT
+        self._may_wait = True
+        self._is_idle = True
 
     def found(self, prompt: Prompt, lacking: range) -> int | None:
         """Return how many leading pages device and node have together; ``None`` to ask again."""
-        lookup, first = prompt.lookup, prompt.looked_up_from
+        lookup, first, is_awaited = prompt.lookup, prompt.looked_up_from, self._is_idle
         # Since a lookup has begun, the device may have lost pages, or got the one at which the node's ended.
         if lookup is None or lacking.start < first or (lookup.done and lacking.start > first + len(lookup)):
             self.release(prompt)
@@ -40,10 +41,11 @@ class Lookups:
             lookup = self._client.of(prompt.scope.owner).lookup_usable(blocks, self._deadline, skip=first)
             prompt.lookup, prompt.looked_up_from = lookup, first
             self._since[prompt] = time.monotonic()
+            is_awaited = True
         if not lacking:
             return lacking.start
-        if not lookup.done and self._wait and not lookup.wait(self._wait):
-            self._wait = 0.0
+        if is_awaited and self._may_wait:
+            self._may_wait = lookup.wait(LOOKUP_WAIT)
         return first + len(lookup) if lookup.done else None
 
     def release(self, prompt: Prompt) -> None:
@@ -59,9 +61,9 @@ class Lookups:
         for prompt in list(self._since):
             self.release(prompt)
 
-    def begin_step(self) -> None:
+    def begin_step(self, *, is_idle: bool) -> None:
         """Unpin pages that were looked up long ago. While the client is detached, unpin all: the node may need their memory."""
-        self._wait = LOOKUP_WAIT
+        self._may_wait, self._is_idle = True, is_idle
         now = time.monotonic()
         for prompt, since in list(self._since.items()):
             if prompt.lookup is not None and not prompt.lookup.done:

@@ -42,6 +42,11 @@ class Saves:
         """Take the oldest result."""
         return self._saves.popleft().result()
 
+    def await_next(self, seconds: float) -> None:
+        """Wait at most so long for the oldest save, if there is one."""
+        if self._saves:
+            wait([self._saves[0]], seconds)
+
     def settle(self) -> None:
         """Wait for all saves. Each has a deadline."""
         wait(self._saves)

@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
 Result = TypeVar("Result")
 
+IDLE_WAIT: Final = 0.001
+"""Seconds that a step without requests waits for a save. Else SGLang would ask in a busy loop, and keep Python from the save."""
+
 RESTS: Final = re.compile(f"{NEEDS_IDLE.pattern}|PauseGeneration")
 """Types of the messages after which the engine has no cache, or takes no steps."""
 
@@ -36,6 +39,7 @@ class Tier:
 
     def __init__(self, scheduler: Any, group: Group, connection: Connection, ready: Callable[[], Any]) -> None:
         self.saves = Saves()
+        self._scheduler = scheduler
         self._cache = scheduler.tree_cache
         self._tree = Tree(self._cache)
         self._group = group
@@ -45,10 +49,10 @@ class Tier:
         self._inserting: Any = None
         """The request whose pages SGLang is putting into its tree."""
 
-    def install(self, scheduler: Any, hooks: Hooks) -> None:
+    def install(self, hooks: Hooks) -> None:
         """Follow what the linker's interface does not tell."""
-        hooks.add(scheduler, "_prefetch_kvcache", before=self._queue)
-        hooks.add(scheduler, "_request_dispatcher", before=self._before_message)
+        hooks.add(self._scheduler, "_prefetch_kvcache", before=self._queue)
+        hooks.add(self._scheduler, "_request_dispatcher", before=self._before_message)
         hooks.add(self._cache, "check_hicache_events", before=self._begin_step)
         hooks.add(self._cache, "checkpoint", before=self._before_insert, after=self._after_insert)
         hooks.add(self._cache, EVICT, before=self._before_eviction)
@@ -145,7 +149,10 @@ class Tier:
         self._plan(lambda planner: planner.record_insert(request))
 
     def _begin_step(self) -> None:
-        self._plan(lambda planner: planner.lookups.begin_step())
+        is_idle = self._scheduler.running_batch.is_empty() and self._scheduler.chunked_req is None
+        if is_idle and not self._scheduler.waiting_queue:
+            self.saves.await_next(IDLE_WAIT)
+        self._plan(lambda planner: planner.lookups.begin_step(is_idle=is_idle))
         self._write_back(lambda planner: planner.backed.take_recalled())
 
     def _before_eviction(self, leaf: int, *_others: Any) -> None:
