@@ -37,7 +37,8 @@ class Tier(ClusterFixture, unittest.TestCase):
         one.attached()
         self.assertEqual(tokens(one.generate(PROMPTS)), tokens(expected))
         # Offloaded chunks reach the secondary tier in later steps, so make steps until that is done.
-        one.generate(["x"], tokens=2, forget=True)
+        # On CPUs with AVX-512 BF16, vLLM 0.32's recurrent layers fail on a prompt of one token.
+        one.generate(["x y z"], tokens=2, forget=True)
         self.assertGreaterEqual(one.ask({"counts": True})["stored"], chunks)
 
         two = self.engine("two", 2)
