@@ -89,7 +89,7 @@ FURTHER: Final = {
         env.SGLANG_ENABLE_SPEC_V2 mm_feature_transport env.SGLANG_USE_CUDA_IPC_TRANSPORT""",
     "decide how many tokens are guessed, and which are accepted": """
         speculative_num_steps speculative_num_draft_tokens speculative_eagle_topk speculative_adaptive* speculative_use_*""",
-    "load weft's linker": "*unified_cache_external_linker*",
+    "are weft's own, for its linker": "unified_cache_external_linker_config.linker_extra_config*",
     "name an image": "env.SGLANG_VERSION env.SGLANG_IMAGE_TAG env.SGLANG_BUILD_*",
     "only observe": "debug_* enable_profile_cuda_graph enable_layerwise_nvtx_marker spec_trace_dir kv_canary*",
 }
