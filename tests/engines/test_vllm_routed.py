@@ -156,7 +156,7 @@ class RoutedEngines:
         await_that("it is evicted", lambda: self.ask(node, text(), max_tokens=1) and not self.held(prompt, f"node-{node}/host"))
 
     def assert_predicted(self, answer: Answer) -> None:
-        """The router has seen the hit. It may expect a tiny model to compute it sooner, but `load_deadline` forces the load."""
+        """The router has seen the hit. It may expect a tiny model to compute it sooner, but the node decides that."""
         seen = max(answer.explained["attempts"][0]["picked"]["overlap"].values())
         self.assertAlmostEqual(seen, answer.cached, delta=self.block, msg=answer.explained)
 
@@ -256,7 +256,11 @@ class Recurrent(RoutedEngines, unittest.TestCase):
 
 class Speculative(RoutedEngines, unittest.TestCase):
     model = "mimo_mtp"
-    settings: ClassVar[dict] = {"speculative_config": {"method": "mtp", "num_speculative_tokens": 1}}
+    settings: ClassVar[dict] = {
+        "speculative_config": {"method": "mtp", "num_speculative_tokens": 1},
+        "max_num_batched_tokens": 192,
+    }
+    """Such short steps are not timed. Else the node would find that this engine computes sooner than the bucket is read."""
 
 
 if __name__ == "__main__":
