@@ -26,8 +26,9 @@ from stream import STREAM
 from verdict import calm_costs, differences, excesses
 
 FIRST_SEED, SEEDS = int(os.environ.get("FIRST_SEED", "0")), int(os.environ.get("SEEDS", "16"))
-KEPT_SEEDS = [210, 587] if SEEDS > 1 else []
-"""Those of rare faults. 210: a sample has an image. 587: a burst with more adapters than slots waits for write-backs."""
+KEPT_SEEDS = [210, 587, 887] if SEEDS > 1 else []
+"""Those of rare faults. 210: a sample has an image. 587: a burst with more adapters than slots waits for write-backs.
+887: the node has lost the states of recurrent chats with a common system prompt."""
 
 
 def draw(seed: int) -> tuple[Scenario, str, dict, dict]:

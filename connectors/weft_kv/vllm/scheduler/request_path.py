@@ -55,7 +55,9 @@ class RequestPath:
             tracked.awaits_check = True
             return None
         tracked.progress = Progress(loaded_blocks, range(loaded_blocks, found_blocks))
-        if self.plan.tails and (matched_blocks := found.first_block + found.lookup.matched) > found_blocks:
+        # A request keeps one further tail. If vLLM has chosen a branch of the device's prompts, the running ones need that.
+        has_branch = request.shared_prefix_boundary > max(local_tokens, loaded_blocks * self.plan.block_tokens)
+        if self.plan.tails and not has_branch and (matched_blocks := found.first_block + found.lookup.matched) > found_blocks:
             # An earlier prompt has no tail where this one leaves it.
             keep_tail(request, matched_blocks * self.plan.block_tokens)
         return max(0, loaded_blocks * self.plan.block_tokens - local_tokens)
