@@ -1,5 +1,7 @@
 """One of three engines computes wrongly. The others return to right responses and to hits, without an operator."""
 
+import time
+
 from processes import await_that, connector, tier
 
 from fleet import Fleet, ids
@@ -17,13 +19,28 @@ def damage(llm, factor: float) -> None:
     layer.register_forward_hook(lambda _, __, result: result * factor)
 
 
+def is_tie(llm, prompt, tokens) -> bool:
+    """Whether these tokens are about equally likely after a prompt. The rounding of another batch then decides between them."""
+    parameters = greedy(1)
+    parameters.logprobs = 2
+    salted = {"prompt_token_ids": prompt, "cache_salt": str(time.time_ns())}
+    (best,) = llm.generate(salted, parameters, use_tqdm=False)[0].outputs[0].logprobs
+    settle(llm)
+    return best.keys() == set(tokens) and abs(best[tokens[0]].logprob - best[tokens[1]].logprob) < 0.15
+
+
+def is_wrong(engine, prompt, tokens) -> bool:
+    for at, pair in enumerate(zip(tokens, engine.compute(prompt, tokens=4).tokens, strict=True)):
+        if pair[0] != pair[1]:
+            return not engine.call(is_tie, [*prompt, *tokens[:at]], pair)
+    return False
+
+
 def unsalted_and_right(engine, prompts):
     """Send these at once. Returns the number of wrong responses, and the shortest hit."""
     responses = engine.call(generate, prompts, tokens=4)
-    right = [engine.compute(prompt, tokens=4) for prompt in prompts]
-    return sum(one.tokens != other.tokens for one, other in zip(responses, right, strict=True)), min(
-        one.cached for one in responses
-    )
+    wrong = sum(is_wrong(engine, prompt, one.tokens) for prompt, one in zip(prompts, responses, strict=True))
+    return wrong, min(one.cached for one in responses)
 
 
 def compute_unsalted(llm, prompt) -> None:

@@ -10,6 +10,8 @@ from situations import Situations
 
 # isort: split
 
+import importlib
+
 import torch
 
 MATCHES, MISMATCHES = (f'weft_node_verifications_total{{result="{result}"}}' for result in ("match", "mismatch"))
@@ -31,7 +33,13 @@ def without_identity() -> None:
 def other_kernels() -> None:
     """Multiply matrices in two halves and add them, as tensor parallelism and the split kernels of GPUs round."""
 
-    def dispatch(layer, **_):
+    original = importlib.import_module("vllm.model_executor.layers.utils").dispatch_cpu_unquantized_gemm
+
+    def dispatch(layer, **more):
+        if layer.weight.ndim != 2:
+            # On some CPUs this repacks the weights of convolutions, whose kernel relies on that.
+            original(layer, **more)
+
         def linear(x, weight, bias):
             halves = zip(x.chunk(2, -1), weight.chunk(2, -1), (bias, None), strict=True)
             return sum(torch.nn.functional.linear(*half) for half in halves)
