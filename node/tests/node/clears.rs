@@ -272,6 +272,7 @@ fn write_log(config: &Config, chats: u32) {
 }
 
 /// What a host has that returns after so many chats were cleared, and whether it was behind.
+#[expect(clippy::print_stdout, reason = "`make sim` shows the time")]
 async fn return_after(chats: u32) -> (BTreeSet<u32>, bool) {
     let mut site = Site::new(|_| {});
     site.start(1).await;
