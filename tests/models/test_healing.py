@@ -5,7 +5,7 @@ import time
 from processes import await_that, connector, tier
 
 from fleet import Fleet, ids
-from forked import generate, greedy, settle
+from forked import generate, greedy, scheduler, settle
 
 SYSTEM = ids("system", 320)
 CHATS = [SYSTEM + ids(number, 20) for number in range(4)]
@@ -51,16 +51,21 @@ def compute_unsalted(llm, prompt) -> None:
     settle(llm)
 
 
-def steadily(llm, prompts, clients: int = 8) -> list[list[int]]:
-    """Each client sends its next prompt when it has a response. Nobody waits for weft."""
-    engine, responses = llm.llm_engine, {}
+def steadily(llm, prompts, clients: int = 8) -> list[tuple[list[int], bool]]:
+    """Each client sends its next prompt when it has a response. Nobody waits for weft.
+
+    Returns each response, and whether its request was sent during a check.
+    """
+    engine, responses, overtakes = llm.llm_engine, {}, []
+    open_probes = scheduler(llm).connector._scheduler.hidden.probes._open  # noqa: SLF001
     for sent in range(len(prompts) + clients):
         while len(responses) <= sent - clients:
             responses |= {int(one.request_id): list(one.outputs[0].token_ids) for one in engine.step() if one.finished}
         if sent < len(prompts):
+            overtakes.append(bool(open_probes))
             engine.add_request(str(sent), {"prompt_token_ids": prompts[sent]}, greedy(4))
     settle(llm)
-    return [responses[number] for number in range(len(prompts))]
+    return [(responses[number], overtook) for number, overtook in enumerate(overtakes)]
 
 
 class Healing(Fleet):
@@ -112,15 +117,20 @@ class Healing(Fleet):
         """It is asked once for a whole batch."""
         self.check_fleet("llama", tier, 36, forgets=True)
 
-    def wrong_under_load(self, engine, prefix, count: int = 96) -> int:
-        """Returns after how many requests all responses are right."""
+    def wrong_under_load(self, engine, prefix, count: int = 160) -> tuple[int, int]:
+        """Returns after how many requests all responses are right, and how many of these were sent during a check.
+
+        The second number depends on the machine: a tiny model may finish a response sooner than a thread does a comparison.
+        """
         questions = [prefix + ids(number, 12) for number in range(8)]
         right = [one.tokens for one in engine.call(generate, questions, salt=engine.name, tokens=4)]
         responses = engine.call(steadily, questions * (count // 8))
-        return max((at + 1 for at, tokens in enumerate(responses) if tokens != right[at % 8]), default=0)
+        until = max((at + 1 for at, (tokens, _) in enumerate(responses) if tokens != right[at % 8]), default=0)
+        self.assertLess(until, count - 8, "the last responses are still wrong")
+        return until, sum(overtook for _, overtook in responses[:until])
 
     def test_under_steady_load_wherever_the_wrong_part_is(self):
-        for wrong, bound in enumerate((24, 40, 32)):
+        for wrong, bound in enumerate((8, 32, 24)):
             with self.subTest(wrong_third=wrong):
                 self.setUp()
                 # At one node: an engine that has measured a tiny model does not wait for a peer.
@@ -130,11 +140,11 @@ class Healing(Fleet):
                 for third in range(3):
                     prefix += ids(f"part {third}", 192)
                     (faulty if third == wrong else writer).ask([*prefix, 7])
-                until = self.wrong_under_load(first, prefix)
-                print(f"\n  third {wrong + 1} is wrong: all responses are right after {until} requests", flush=True)
-                self.assertIn(until, range(1, bound + 1))
+                until, overtaking = self.wrong_under_load(first, prefix)
+                print(f"\n  third {wrong + 1}: all responses are right after {until} requests, {overtaking} during checks")
+                self.assertIn(until - overtaking, range(1, bound + 1))
                 self.await_shown("doctor", "no further engine has said yet who is right")
-                self.assertEqual(self.wrong_under_load(second, prefix, 16), 0)
+                self.assertEqual(self.wrong_under_load(second, prefix, 16), (0, 0))
                 self.await_shown("doctor", f"{faulty.name} is at fault")
             self.doCleanups()
 
@@ -148,7 +158,8 @@ class Healing(Fleet):
             judge.call(compute_unsalted, [*SYSTEM, 7])
         honest.ask([*prefix, 7])
         for engine in (*judges, honest):
-            self.assertLess(self.wrong_under_load(engine, prefix, 48), 40)
+            until, overtaking = self.wrong_under_load(engine, prefix)
+            self.assertLess(until - overtaking, 40)
         self.assertNotIn(f"{honest.name} is at fault", self.weft("doctor").stdout)
         self.await_shown("doctor", f"{faulty.name} is at fault")
 
