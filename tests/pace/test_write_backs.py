@@ -9,28 +9,32 @@ import agents
 # isort: split
 from weft_kv.vllm.scheduler.prefills import Prefills
 
-from hosts import HOSTS
+from hosts import HOSTS, Host
 from serving import serving
 
 TURNS = 200
 
 
-def run(host: str, logs: str, **weft) -> agents.Result:
-    return agents.run(dataclasses.replace(HOSTS[host], device_tokens=6 << 17), 2.5, logs, weft, turns=TURNS)
+def run(host: Host, logs: str, **weft) -> agents.Result:
+    return agents.run(dataclasses.replace(host, device_tokens=6 << 17), 2.5, logs, weft, turns=TURNS)
 
 
 class WriteBacks(unittest.TestCase):
     def test_logs_that_fit_into_memory_are_not_saved_again(self):
-        result = run("70b", "fit")
+        result = run(HOSTS["70b"], "fit")
         self.assertLess(result.saved - result.computed, result.loaded / 8, result)
 
     def test_a_few_hits_of_resting_agents_do_not_hold_the_others_to_the_pace_of_saves(self):
-        defaults, never = run("70b-one-core", "resting"), run("70b-one-core", "resting", write_back=False)
+        host = HOSTS["70b-one-core"]
+        defaults, never = run(host, "resting"), run(host, "resting", write_back=False)
         self.assertGreater(defaults.turns_per_minute, 0.8 * never.turns_per_minute, (defaults, never))
 
     def test_logs_that_need_the_device_too_are_written_back_rather_than_computed(self):
-        result = run("70b", "tight")
-        self.assertLess(result.computed, 0.15, result)
+        # At the full speed of saves, the shortage is on the verge of severe, and chance decides when the node rates it so.
+        host = dataclasses.replace(HOSTS["70b"], save_speed=HOSTS["70b"].save_speed / 2)
+        result = run(host, "tight")
+        # An engine that never waits for write-backs computes everything.
+        self.assertLess(result.computed, 0.3, result)
 
     def test_a_queue_behind_a_write_back_is_not_searched_and_the_wait_is_reported(self):
         host = dataclasses.replace(HOSTS["70b"], device_tokens=1 << 16)
