@@ -81,9 +81,7 @@ class Interface(unittest.TestCase):
         with mock.patch.object(utils, "storage_namespace_seed"):
             del utils.storage_namespace_seed
             with self.assertRaisesRegex(UnsupportedError, "do not include salts and adapters"):
-                check(None, Settings())
-        with self.assertRaisesRegex(UnsupportedError, "require_salt"):
-            check(None, Settings(require_salt=True))
+                check(None)
 
     def test_engines_with_other_scales_of_fp8_do_not_share_pages(self):
         layouts = set()

@@ -35,6 +35,9 @@ class Off(SglangFixture, unittest.TestCase):
     def test_a_scheduler_that_cannot_be_found(self):
         self.serves(sglang_changes.rename_the_scheduler, reason="scheduler is not among")
 
+    def test_require_salt_without_the_flag(self):
+        self.serves(reason="require_salt needs --weft", require_salt=True)
+
     def test_routers_know_an_engine_with_a_wrong_setting(self):
         endpoint = self.serves(reason="unknown settings", novelty=1)
         await_that("a router knows it", lambda: endpoint in self.cluster.ranks_at("http://127.0.0.1:1"))
