@@ -200,9 +200,22 @@ class Conversations:
             turn = chat.go_on()
             print(f"{type(chat).__name__}: {turn}", file=sys.stderr)
             self.assertEqual(turn.found_by, "engine")
-            self.assertGreaterEqual(turn.cached, before.prompt_tokens - BLOCK)
-            self.assertLessEqual(abs(turn.predicted - turn.cached), BLOCK)
+            if not self.was_too_slow(chat, before, turn):
+                self.assertGreaterEqual(turn.cached, before.prompt_tokens - BLOCK, before)
+                self.assertLessEqual(abs(turn.predicted - turn.cached), BLOCK, before)
             before = turn
+
+    def was_too_slow(self, chat: Chat, before: Turn, turn: Turn) -> bool:
+        """Whether a turn has moved and was computed. The report has to give that reason.
+
+        The tiny model computes these prompts in about the time of their fetch, and the node gives up a load that falls behind.
+        """
+        if turn.endpoint == before.endpoint or turn.cached >= before.prompt_tokens - BLOCK:
+            return False
+        late = re.compile(rf'weft_router_computed_tokens_total\{{application="{chat.application}".*reason="too_slow".*\}} [1-9]')
+        await_that("the report says that the load was too slow", lambda: late.search(page(f"{Router.admin}/metrics")))
+        print("computed, since the load was too slow", file=sys.stderr)
+        return True
 
     def is_reported(self, application: str, turns: list[Turn], source: str) -> None:
         """The report has the engines' own counts of an application's turns, and some tokens from this source."""
@@ -260,11 +273,7 @@ class Everything(Conversations):
         prefetched = self.cluster.metric(node, "weft_node_prefetched_blocks_total")
         turn = chat.go_on()
         await_that("it is prefetched", lambda: self.cluster.metric(node, "weft_node_prefetched_blocks_total") > prefetched)
-        if turn.cached < first.prompt_tokens - BLOCK:
-            # The tiny model computes this prompt in about the time of its fetch, and the node gives up a load that falls behind.
-            late = re.compile(r'weft_router_computed_tokens_total\{application="moved".*reason="too_slow".*\} [1-9]')
-            await_that("the report says that the load was too slow", lambda: late.search(page(f"{Router.admin}/metrics")))
-            print("computed, since the load was too slow", file=sys.stderr)
+        if self.was_too_slow(chat, first, turn):
             return
         self.assertLessEqual(abs(turn.predicted - turn.cached), 3 * BLOCK, "the response's blocks may not be listed yet")
         self.is_reported("moved", [first, turn, chat.go_on()], "peer")
