@@ -82,6 +82,8 @@ class RoutedEngines:
         settings = {
             "served_model_name": name,
             "max_num_seqs": 8,
+            # Such short steps are not timed. Else the node might find that the engine computes sooner than the bucket is read.
+            "max_num_batched_tokens": 192,
             "kv_events_config": {"enable_kv_cache_events": True, "publisher": "zmq", **events},
         }
         settings |= cls.settings | connector(cls.cluster.engine(node, name) | own)
@@ -256,11 +258,7 @@ class Recurrent(RoutedEngines, unittest.TestCase):
 
 class Speculative(RoutedEngines, unittest.TestCase):
     model = "mimo_mtp"
-    settings: ClassVar[dict] = {
-        "speculative_config": {"method": "mtp", "num_speculative_tokens": 1},
-        "max_num_batched_tokens": 192,
-    }
-    """Such short steps are not timed. Else the node would find that this engine computes sooner than the bucket is read."""
+    settings: ClassVar[dict] = {"speculative_config": {"method": "mtp", "num_speculative_tokens": 1}}
 
 
 if __name__ == "__main__":
