@@ -64,6 +64,11 @@ def make_model(name: str, folder: Path) -> None:
     save_file(weights, folder / "model.safetensors", {"format": "pt"})
 
 
+def too_slow_tokens() -> float:
+    series = r'^weft_router_computed_tokens_total\{.*reason="too_slow".*\} (\S+)$'
+    return sum(map(float, re.findall(series, page(f"{Router.admin}/metrics"), re.MULTILINE)))
+
+
 class Turn(NamedTuple):
     endpoint: str
     found_by: str
@@ -197,23 +202,23 @@ class Conversations:
     def is_predicted(self, chat: Chat, turns: int = 3) -> None:
         before = chat.ask()
         for _ in range(turns):
+            slow_tokens = too_slow_tokens()
             turn = chat.go_on()
             print(f"{type(chat).__name__}: {turn}", file=sys.stderr)
             self.assertEqual(turn.found_by, "engine")
-            if not self.was_too_slow(chat, before, turn):
+            if not self.was_too_slow(before, turn, slow_tokens):
                 self.assertGreaterEqual(turn.cached, before.prompt_tokens - BLOCK, before)
                 self.assertLessEqual(abs(turn.predicted - turn.cached), BLOCK, before)
             before = turn
 
-    def was_too_slow(self, chat: Chat, before: Turn, turn: Turn) -> bool:
-        """Whether a turn has moved and was computed. The report has to give that reason.
+    def was_too_slow(self, before: Turn, turn: Turn, slow_tokens: float) -> bool:
+        """Whether a turn has moved and was computed. The report has to give that reason for more than `slow_tokens` then.
 
         The tiny model computes these prompts in about the time of their fetch, and the node gives up a load that falls behind.
         """
         if turn.endpoint == before.endpoint or turn.cached >= before.prompt_tokens - BLOCK:
             return False
-        late = re.compile(rf'weft_router_computed_tokens_total\{{application="{chat.application}".*reason="too_slow".*\}} [1-9]')
-        await_that("the report says that the load was too slow", lambda: late.search(page(f"{Router.admin}/metrics")))
+        await_that("the report says that the load was too slow", lambda: too_slow_tokens() > slow_tokens)
         print("computed, since the load was too slow", file=sys.stderr)
         return True
 
@@ -271,9 +276,10 @@ class Everything(Conversations):
         self.servers.pop(first.endpoint).kill()
         node = 1 if first.endpoint == "real-2" else 2
         prefetched = self.cluster.metric(node, "weft_node_prefetched_blocks_total")
+        slow_tokens = too_slow_tokens()
         turn = chat.go_on()
         await_that("it is prefetched", lambda: self.cluster.metric(node, "weft_node_prefetched_blocks_total") > prefetched)
-        if self.was_too_slow(chat, first, turn):
+        if self.was_too_slow(first, turn, slow_tokens):
             return
         self.assertLessEqual(abs(turn.predicted - turn.cached), 3 * BLOCK, "the response's blocks may not be listed yet")
         self.is_reported("moved", [first, turn, chat.go_on()], "peer")

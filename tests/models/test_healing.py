@@ -130,7 +130,8 @@ class Healing(Fleet):
         return until, sum(overtook for _, overtook in responses[:until])
 
     def test_under_steady_load_wherever_the_wrong_part_is(self):
-        for wrong, bound in enumerate((8, 32, 24)):
+        # The thirds are checked after 8, 24 and 16 requests. A round of the clients may have begun by then.
+        for wrong, bound in enumerate((16, 32, 24)):
             with self.subTest(wrong_third=wrong):
                 self.setUp()
                 # At one node: an engine that has measured a tiny model does not wait for a peer.
