@@ -10,6 +10,7 @@
 //! Blocks that were computed from a wrong one are not removed, since nobody knows them. They become unreachable: engines
 //! hash a prefix on from the wrong block's [detour](BlockHash::detour).
 
+mod checks;
 mod judgement;
 mod tenures;
 mod writers;
@@ -19,30 +20,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-use weft_attach::{Checked, one_line};
+use weft_attach::Checked;
 use weft_types::{BlockHash, FaultyEngines, control_message, methods};
 
+use self::checks::Check;
 pub use self::judgement::Fault;
 pub(crate) use self::judgement::Judgement;
 use self::tenures::Tenures;
+use self::writers::Writers;
 pub use self::writers::{AskWriter, WriterRequest, WriterResponse, Written};
-use self::writers::{Writers, author};
 use crate::clear;
-use crate::notices::{Doubt, EngineStart, Match, Mismatch, NoticeSet, Notices, now_ms};
+use crate::notices::{Doubt, EngineStart, Mismatch, NoticeSet, Notices, now_ms};
 use crate::other_nodes::OtherNodes;
 use crate::tasks::Tasks;
 use crate::tiers::Tiers;
-
-/// Most checks that wait to be recorded. Further ones are dropped: their engines avoid the blocks all the same.
-const CHECKS_MAX: usize = 1024;
-
-/// Longest wait for the nodes to say who has stored a block.
-const WRITER_WITHIN: Duration = Duration::from_secs(1);
 
 /// Shortest time between two judgements. The largest takes milliseconds, and so does each engine's reading of it.
 const JUDGE_PAUSE: Duration = Duration::from_millis(50);
@@ -81,7 +76,7 @@ pub(crate) struct Healing {
     tenures: watch::Sender<Tenures>,
     notices: Arc<Notices>,
     judgement: watch::Sender<Arc<Judgement>>,
-    checks: mpsc::Sender<(Arc<EngineStart>, Checked)>,
+    checks: mpsc::Sender<Check>,
     tiers: Tiers,
     /// `None` without `metadata`.
     others: Option<Arc<OtherNodes>>,
@@ -103,14 +98,14 @@ impl Healing {
         others: Option<Arc<OtherNodes>>,
         tasks: &Tasks,
     ) -> Arc<Self> {
-        let (checks, waiting) = mpsc::channel(CHECKS_MAX);
+        let (checks, waiting) = checks::queue();
         let tenures = watch::Sender::new(Tenures::read(state_dir));
         tasks.spawn(keep_saved(tenures.subscribe(), state_dir.to_owned()));
         let judgement = watch::Sender::default();
         let healing =
             Arc::new(Self { writers: Writers::default(), tenures, notices, judgement, checks, tiers, others });
         healing.judge();
-        tasks.spawn(Arc::clone(&healing).record_checks(waiting));
+        healing.start_recording(waiting, tasks);
         tasks.spawn(Arc::clone(&healing).keep_judging());
         healing
     }
@@ -162,46 +157,6 @@ impl Healing {
 
     fn checksum(&self, block: &BlockHash) -> Option<u64> {
         self.tiers.arenas.pin(block).map(|(_, pinned)| pinned.checksum().get())
-    }
-
-    async fn record_checks(self: Arc<Self>, mut waiting: mpsc::Receiver<(Arc<EngineStart>, Checked)>) {
-        while let Some((by, Checked { block, mismatch })) = waiting.recv().await {
-            let by = EngineStart::clone(&by);
-            let at_ms = now_ms();
-            let mut news = NoticeSet::default();
-            if let Some(mismatch) = mismatch {
-                let checksum = self.checksum(&block);
-                let writer = self.find_writer(&block, checksum).await;
-                let stored_by = writer.as_ref().map(|writer| writer.endpoint.to_string());
-                let new = Mismatch { at_ms, block, checksum, by, writer };
-                let has_vote = !self.tenures.borrow().repeats_mismatch(&new, &self.counting());
-                tracing::warn!(endpoint = %new.by.endpoint, ?block, stored_by, mismatch = one_line(&mismatch), has_vote,
-                    "an engine has found a block wrong: the others check it before they use it");
-                news.mismatches.extend(has_vote.then_some(new));
-            } else if self.judgement.borrow().is_in_question(&block) {
-                let new = Match { at_ms, block: block.name(), by };
-                let has_vote = !self.tenures.borrow().repeats_match(&new, &self.counting());
-                news.matches.extend(has_vote.then_some(new));
-            }
-            self.notices.post(news);
-        }
-    }
-
-    async fn find_writer(&self, block: &BlockHash, checksum: Option<u64>) -> Option<EngineStart> {
-        let mut stores = Vec::from_iter(self.writer(block).0);
-        if let Some(others) = &self.others {
-            let request = &WriterRequest(*block);
-            let nodes = others.list(Duration::ZERO).await;
-            let answers =
-                join_all(nodes.iter().map(|node| others.call::<AskWriter>(node, request, WRITER_WITHIN))).await;
-            stores.extend(answers.into_iter().filter_map(|answer| answer.ok()?.0));
-        }
-        if !stores.is_empty() {
-            return author(stores, checksum);
-        }
-        // The writer's node may have stopped since it named the block.
-        let notices = self.notices.all();
-        notices.doubts.iter().find(|doubt| doubt.blocks.contains(&block.name())).map(|doubt| doubt.writer.clone())
     }
 
     async fn keep_judging(self: Arc<Self>) {

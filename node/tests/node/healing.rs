@@ -89,6 +89,25 @@ async fn a_faulty_verifier_is_set_apart_and_removes_nothing() {
 }
 
 #[tokio::test]
+async fn a_right_copy_does_not_vouch_for_the_one_that_a_suspect_has_stored() {
+    let fleet = Fleet::new();
+    let (_nodes, [writer, a, b]) = three(&fleet).await;
+    assert_eq!(b.client.store(&[hash(10)], |_, slot| slot.fill(1)).await.stored, 1);
+    store(&writer.client, &[hash(20)]).await;
+    a.finds_wrong(0).await;
+    for engine in [&a, &b] {
+        engine.is_told(|verdicts| verdicts.doubted.contains(&hash(20).name())).await;
+    }
+    // Its node records matches in their order, and the second one counts.
+    for number in [10, 20] {
+        eventually(async || b.has(number).await.then_some(())).await;
+        b.report.report_check(hash(number), None);
+    }
+    let told = a.is_told(|verdicts| !verdicts.doubted.contains(&hash(20).name())).await;
+    assert!(told.doubted.contains(&hash(10).name()));
+}
+
+#[tokio::test]
 async fn a_pod_that_replaces_another_is_no_second_witness_even_after_a_restart_of_the_daemon() {
     let fleet = Fleet::new();
     let ([_first, second, _third], [writer, faulty, b]) = three(&fleet).await;
