@@ -92,6 +92,17 @@ class Cluster(Up):
         """Number of blocks that the directory lists in an endpoint's device memory, as a router sees it; 0 if not listed."""
         return self.seen_by_router()["fabric"]["endpoints"].get(endpoint, {}).get("blocks") or 0
 
+    def await_listed(self) -> None:
+        """Waits until the directory lists what the nodes have in memory. Only then does one node find the blocks of the other."""
+
+        def is_listed() -> bool:
+            fabric = self.seen_by_router()["fabric"]
+            listed = {node["id"]: tier["blocks"] for node in fabric["nodes"] for tier in node["tiers"] if tier["tier"] == "host"}
+            held = {f"node-{node}": self.metric(node, 'weft_node_blocks{tier="host"}') for node in (1, 2)}
+            return listed == held and len({member.get("applied") for member in fabric["members"]}) == 1
+
+        await_that("the directory lists all blocks", is_listed)
+
     def found(self, prompt: str, model: Path) -> int:
         """Number of leading tokens of a prompt that a node has. `weft lookup` tokenises and hashes the prompt as routers do."""
         args = ["--state", str(self.state), "--model", "tiny", "--tokenizer", str(model), "--prompt", "-", "--json"]

@@ -43,6 +43,7 @@ class Released(Fleet):
                 stored = await_that("it has stored", lambda old=old: (hit := old.ask_anew(ids(1))).cached and hit)
                 self.assertEqual("weft: identity" in old.log.read_text(), self.has_identities)
                 old.stop()
+                self.cluster.await_listed()
                 self.assertEqual(self.engine(model, how, load_format="dummy").ask(ids(1)).cached, 0)
                 self.assertEqual(self.engine(model, how, node=2).ask(ids(1)), stored)
                 self.assertEqual(self.engine(model, how, additional_config={"novelty": 1}).ask(ids(1)).cached, 0)

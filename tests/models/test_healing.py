@@ -93,12 +93,14 @@ class Healing(Fleet):
         faulty.call(damage, -2.0)
         for prompt in ([*SYSTEM, 7], CHATS[0], other):
             faulty.ask(prompt)
+        self.cluster.await_listed()
         self.assertGreater(self.heals(first, bound, forgets=forgets), 0, "the fault has no effect")
         self.heals(second, 0, forgets=forgets)
         self.assertEqual(unsalted_and_right(second, [other])[0], 0, "what else it has stored is checked before it is used")
         self.await_shown("doctor", f"{faulty.name} is at fault")
 
         faulty.ask(ids("later"))
+        self.cluster.await_listed()
         self.assertEqual(first.ask(ids("later")), first.compute(ids("later")), "it no longer stores")
         for engine in (faulty, first, second):
             engine.stop()
@@ -168,6 +170,7 @@ class Healing(Fleet):
         faulty, first, second = self.three()
         prompts = [ids(number) for number in range(4)]
         right = first.call(generate, prompts)
+        self.cluster.await_listed()
         faulty.call(damage, -2.0)
         for _ in range(10):
             faulty.call(generate, prompts)

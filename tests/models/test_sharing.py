@@ -38,6 +38,7 @@ def selecting(backend: str):
 class Sharing(Fleet):
     def shares(self, one, two, seed=1):
         one.ask(ids(seed))
+        self.cluster.await_listed()
         self.assertEqual(two.ask(ids(seed)), one.ask(ids(seed)))
 
     def replicas(self, model: str):
