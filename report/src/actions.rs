@@ -19,6 +19,9 @@ const SHOWN: usize = 3;
 const WORTHWHILE: f64 = 0.01;
 /// A size is proposed if it brings this much of what the largest one does.
 const MOST: f64 = 2.0 / 3.0;
+/// Least loss of a request from which a client's gain is predicted. Hits end with a block, of up to 64 tokens with usual
+/// settings, so a smaller promise may be off by more than a quarter.
+const BREAK_TOKENS_MIN: u64 = 256;
 
 /// Kind of the action that raises the budget of writes.
 pub(crate) const WRITE_BUDGET: &str = "write_budget";
@@ -95,12 +98,13 @@ pub(crate) fn nodes_would_add(all: &Tally) -> u64 {
     all.because(Reason::Evicted).saturating_add(all.because(Reason::Elsewhere))
 }
 
-/// An application has lost so many tokens by a change at this `place`.
-pub(crate) fn for_break(application: &str, change: PrefixChange, place: &str, tokens: u64) -> Advice {
+/// So many requests of an application have lost so many tokens by a change at this `place`.
+pub(crate) fn for_break(application: &str, change: PrefixChange, place: &str, requests: u64, tokens: u64) -> Advice {
     let who = if application == Labels::NONE { "A client without a name" } else { application };
     let action = Action::new(Reason::Client.as_str(), format!("{who} {} ({place})", change.says()), change.fix());
     // What is kept instead makes the prompts longer.
-    let is_predictable = !matches!(change, PrefixChange::Compaction | PrefixChange::Reasoning);
+    let lengthens = matches!(change, PrefixChange::Compaction | PrefixChange::Reasoning);
+    let is_predictable = !lengthens && tokens / BREAK_TOKENS_MIN >= requests;
     Advice { action, tokens, is_predictable }
 }
 

@@ -127,7 +127,7 @@ impl Report {
         let mut advice: Vec<_> =
             curves.iter().flat_map(|curve| actions::for_curve(curve, &models[&curve.model])).collect();
         for row in breaks.iter().filter(|row| row.application != Labels::OTHERS) {
-            advice.push(actions::for_break(&row.application, row.change, &row.place, row.tokens));
+            advice.push(actions::for_break(&row.application, row.change, &row.place, row.requests, row.tokens));
         }
         advice.extend(actions::for_reasons(&all, findings.has_nodes));
         let mut actions = actions::best(advice, &all, price);

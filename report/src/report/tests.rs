@@ -112,16 +112,27 @@ fn what_is_wrong_at_nodes_is_an_action_without_a_gain() {
     assert_eq!(actions[2].says, "node-1: the drive has failed (and 1 more)");
 }
 
-#[test]
-fn applications_that_count_together_get_no_advice() {
-    let broken = Some(crate::Break { change: PrefixChange::Tools, message: 0, tokens: 0..1_000 });
+/// A request of an application that has lost so many tokens by changing its tools.
+fn broken(application: &str, tokens: u32) -> (Labels, Tally) {
+    let broken = Some(crate::Break { change: PrefixChange::Tools, message: 0, tokens: 0..tokens });
     let prefill = Prefill { counts: PrefillCounts { tokens: 1_000, ..PrefillCounts::default() }, ..Prefill::default() };
     let tally = Tally::of(
         Observation { prefill, device_is: Source::Device },
         &Foreknowledge { broken, ..Foreknowledge::default() },
     );
-    let row = |name: &str| (Labels { application: name.to_owned(), ..Labels::default() }, tally.clone());
-    let excerpt = Excerpt { rows: vec![row(Labels::OTHERS), row("agent")], ..Excerpt::default() };
+    (Labels { application: application.to_owned(), ..Labels::default() }, tally)
+}
+
+#[test]
+fn applications_that_count_together_get_no_advice() {
+    let excerpt = Excerpt { rows: vec![broken(Labels::OTHERS, 1_000), broken("agent", 1_000)], ..Excerpt::default() };
     let report = report(&Findings::of(vec![Ok(excerpt)], Vec::new()), "");
     assert!(report.breaks.len() == 2 && report.actions.len() == 1 && report.actions[0].says.starts_with("agent "));
+}
+
+#[test]
+fn a_loss_of_a_block_or_two_is_named_without_a_gain() {
+    let excerpt = Excerpt { rows: vec![broken("agent", 1_000), broken("chat", 112)], ..Excerpt::default() };
+    let actions = report(&Findings::of(vec![Ok(excerpt)], Vec::new()), "").actions;
+    assert_eq!(actions.iter().map(|action| action.tokens).collect::<Vec<_>>(), [1_000, 0]);
 }
