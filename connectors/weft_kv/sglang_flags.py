@@ -5,6 +5,8 @@ from __future__ import annotations
 import argparse
 import json
 import logging
+import re
+from collections.abc import Callable
 from importlib import metadata
 from typing import Any, Final
 
@@ -16,8 +18,19 @@ PAGE_TOKENS: Final = 64
 EXCLUSIVE: Final = ("hicache_storage_backend", "disable_radix_cache", "enable_lmcache", "enable_unified_cache_external_linker")
 """Arguments with which SGLang takes no further storage."""
 
-NEED_STORAGE: Final = ("enable_hierarchical_cache", "speculative_algorithm", "radix_cache_backend", "enable_kv_cache_sharding")
-"""Arguments with which weft cannot be the host tier."""
+NEED_STORAGE: Final = (
+    "enable_hierarchical_cache",
+    "speculative_algorithm",
+    "radix_cache_backend",
+    "enable_kv_cache_sharding",
+    "enable_hisparse",
+    "enable_page_major_kv_layout",
+    "enable_dsa_cache_layer_split",
+)
+"""Arguments with which SGLang would start, but weft cannot be its host tier."""
+
+SCALED: Final = re.compile("fp4|mxfp8")
+"""Matches the types of KV that have scales in buffers of their own."""
 
 
 def declare(parser: argparse.ArgumentParser) -> None:
@@ -35,11 +48,25 @@ def conflict(given: dict[str, Any]) -> str:
     return ""
 
 
-def for_host_tier(given: dict[str, Any], settings: dict[str, Any]) -> dict[str, Any]:
-    """Return the arguments that load weft's linker, or its storage backend if the engine needs that."""
-    if reason := _obstacle(given, settings):
+def choose(given: dict[str, Any], settings: dict[str, Any], refusal: Callable[[dict[str, Any]], str]) -> dict[str, Any] | str:
+    """Return the arguments that load weft's linker, or else its storage backend, or else why the engine can use neither.
+
+    ``refusal`` tells why SGLang would not start with some further arguments.
+    """
+    if reason := conflict(given):
+        return reason
+    tier, storage = for_host_tier(given, settings), for_storage(given, settings)
+    if not (reason := _obstacle(given, settings) or refusal(tier)):
+        return tier
+    if not (refused := refusal(storage)):
         logger.warning("weft is the storage below SGLang's own host cache, instead of its host tier, because of %s", reason)
-        return for_storage(given, settings)
+        return storage
+    # An engine that fails without weft, too, says why.
+    return tier if refusal({}) else f"SGLang would not start with it, because of {refused}"
+
+
+def for_host_tier(given: dict[str, Any], settings: dict[str, Any]) -> dict[str, Any]:
+    """Return the arguments that load weft's linker."""
     linker = {"linker": "WeftLinker", "linker_module_path": "weft_kv.sglang.linker", "linker_extra_config": settings}
     return {
         "page_size": given["page_size"] or PAGE_TOKENS,
@@ -65,7 +92,19 @@ def _obstacle(given: dict[str, Any], settings: dict[str, Any]) -> str:
         return f"SGLang's version, {version}"
     if names := [*filter(given.get, NEED_STORAGE), *(name for name in ("pp_size", "nnodes") if given[name] > 1)]:
         return _flag(names[0])
+    if SCALED.search(given["kv_cache_dtype"]):
+        return f"--kv-cache-dtype {given['kv_cache_dtype']}"
+    if (device := _device(given)) not in {"cuda", "cpu"}:
+        return f"its device, {device}"
     return "the setting 'harmless'" if settings.get("harmless") else ""
+
+
+def _device(given: dict[str, Any]) -> str:
+    import torch  # noqa: PLC0415 - SGLang has imported it by now
+
+    if torch.version.hip:
+        return "hip"
+    return str(given["device"] or torch.accelerator.current_accelerator() or "cpu").partition(":")[0]
 
 
 def _settings(text: str) -> dict[str, Any] | None:

@@ -21,10 +21,11 @@ class Withholding:
         self._lock = threading.Lock()
         self._counts: OrderedDict[tuple[str, bytes], int] = OrderedDict()
 
-    def shorten(self, hit: Sequence[bytes], usable: Callable[[int], int]) -> int:
+    def shorten(self, hit: Sequence[bytes], usable: Callable[[int], int], *, has_tails: bool = False) -> int:
         """Return how many blocks of a hit are loaded. ``usable`` gives the longest prefix within so many that the engine can use.
 
-        A sample takes no more than ``Verifier.longest`` of them, and never all.
+        A sample takes no more than ``Verifier.longest`` of them, and never all. But a hit with tails may have no checkpoint
+        within that, so it is computed at any length when it becomes popular, as an engine without weft would do once.
         """
         verifier = self.verifier
         verifier.verdicts.refresh()
@@ -34,8 +35,11 @@ class Withholding:
         if (first := min([*verifier.suspects(hit, range(len(hit))), len(hit) if wrong is None else wrong])) < len(hit):
             return usable(first)
         verifier.count_hit(len(hit))
-        due = verifier.due(len(hit) - 1, is_popular=self._count("hits", hit[-1]) == DEPENDANTS)
-        if not due or not (end := usable(len(hit) - due)) or len(hit) - end > verifier.longest:
+        is_popular = self._count("hits", hit[-1]) == DEPENDANTS
+        if not (due := verifier.due(len(hit) - 1, is_popular=is_popular)):
+            return len(hit)
+        end = usable(len(hit) - due)
+        if not (has_tails and is_popular) and (not end or len(hit) - end > verifier.longest):
             return len(hit)
         verifier.count_sample(len(hit) - end)
         return end

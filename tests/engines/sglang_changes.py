@@ -125,6 +125,12 @@ def rename_the_scheduler() -> None:
     Scheduler.__name__ = "Planner"
 
 
+def rename_the_pool() -> None:
+    from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
+
+    MHATokenToKVPool.__name__ = "NovelPool"
+
+
 def fail_in_last_rank(method: str, told: Path) -> None:
     """A method of the linker's copies raises in the last rank while the file `told` exists."""
     from torch import distributed
@@ -138,3 +144,19 @@ def fail_in_last_rank(method: str, told: Path) -> None:
         return original(*args, **kwargs)
 
     setattr(Rank, method, failing)
+
+
+def lose_tails() -> None:
+    """The linker loads zeros for windows and states."""
+    from weft_kv.sglang.linker.rank import Rank
+
+    load = Rank.load
+
+    def loaded(self, scope, pool, names, pages):
+        if pool == "kv":
+            return load(self, scope, pool, names, pages)
+        for buffer in self.pools[pool].buffers:
+            buffer.rows[pages] = 0
+        return True
+
+    Rank.load = loaded

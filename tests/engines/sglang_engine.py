@@ -69,7 +69,7 @@ class Engine(entrypoint.Engine):
         multiprocessing.set_start_method = lambda *_args, **_kwargs: None
         cache = ({} if weft is None else HIERARCHICAL) | (backend(weft) if weft else {})
         if is_linked and weft:
-            cache = sglang_flags.for_host_tier({"page_size": PAGE, "pp_size": 1, "nnodes": 1} | settings, weft)
+            cache = sglang_flags.for_host_tier({"page_size": PAGE} | settings, weft)
         super().__init__(model_path=str(model), **ON_CPU | cache | settings)
 
     def call(self, function, *args, **kwargs):
@@ -86,7 +86,7 @@ class Engine(entrypoint.Engine):
             "prompt_tokens": meta["prompt_tokens"],
             "cached": meta["cached_tokens"],
             "rank": meta.get("dp_rank"),
-        }
+        } | ({"logprobs": [one[0] for one in meta["output_token_logprobs"]]} if request.get("return_logprob") else {})
 
     def complete_all(self, prompts: list[list[int]], tokens: int) -> list[tuple[int, list[int]]]:
         """Sends all at once. Returns the cached tokens and the response of each."""

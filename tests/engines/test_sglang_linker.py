@@ -167,15 +167,14 @@ class Requests(Linked, unittest.TestCase):
         self.assertEqual(self.ask(engine, text, routed_dp_rank=1), (HIT, tokens))
 
     def test_an_engine_serves_if_weft_cannot_start(self):
-        tiny_model.make(self.root / "windows", layers=3, window=64, family="mellum")
         without_library = [partial(sglang_changes.hide_module, "weft_kv._native")]
-        for model, weft, changes, reason in (
-            ("windows", {}, [], "cannot copy this model's SWAKVPool"),
-            ("model", {"sockett": "x"}, [], "unknown settings ['sockett']"),
-            ("model", {}, without_library, "weft_kv._native"),
+        for weft, changes, reason in (
+            ({}, [sglang_changes.rename_the_pool], "cannot copy this model's NovelPool"),
+            ({"sockett": "x"}, [], "unknown settings ['sockett']"),
+            ({}, without_library, "weft_kv._native"),
         ):
             with self.subTest(reason):
-                engine, text = self.start(model, weft=self.weft(**weft), changes=changes), prompt()
+                engine, text = self.start(weft=self.weft(**weft), changes=changes), prompt()
                 first, second = engine.complete(text), engine.complete(text)
                 self.assertEqual(second, first | {"cached": HIT})
                 engine.forget()

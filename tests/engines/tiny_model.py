@@ -21,6 +21,8 @@ from transformers import (
     PreTrainedTokenizerFast,
     Qwen3_5ForCausalLM,
     Qwen3_5TextConfig,
+    ZayaConfig,
+    ZayaForCausalLM,
 )
 
 VOCABULARY = 512
@@ -34,7 +36,8 @@ TEMPLATE = "{% for m in messages %}{{ m['role'] + ': ' + m['content'] + '\n' }}{
 def make(folder: Path, seed: int = 0, width: int = 128, layers: int = 2, window: int = 0, family: str = "gemma") -> None:
     """With a ``window``, all layers but the last only attend to this many previous tokens.
 
-    For some models, SGLang has a separate pool for these layers: for Mellum, but not for Gemma 3.
+    For some models, SGLang has a separate pool for these layers: for Mellum, but not for Gemma 3. Zaya has a recurrent state
+    beside each attention, and is the only such family that SGLang runs on a CPU.
     """
     byte_level = pre_tokenizers.ByteLevel(add_prefix_space=False)
     tokenizer = Tokenizer(models.BPE(unk_token=None))
@@ -68,6 +71,9 @@ def make(folder: Path, seed: int = 0, width: int = 128, layers: int = 2, window:
     kinds = ["sliding_attention"] * (layers - 1) + ["full_attention"]
     if family == "qwen":
         model = recurrent(shape)
+    elif family == "zaya":
+        experts = {"num_experts": 2, "moe_intermediate_size": width, "router_hidden_size": 32}
+        model = ZayaForCausalLM(ZayaConfig(**{name: one for name, one in shape.items() if name != "intermediate_size"}, **experts))
     elif window and family == "mellum":
         dense = {"mlp_layer_types": ["dense"] * layers}
         model = MellumForCausalLM(MellumConfig(**shape, sliding_window=window, layer_types=kinds, **dense))

@@ -64,6 +64,7 @@ class Announcer:
             # SGLang does not store pages again that it has itself, even if the node has evicted them.
             on_device = request.prefix_len if hasattr(request, "prefix_len") else len(request.prefix_indices)
             is_stored = self._is_linked or (self._writes_through and not on_device and not request.host_hit_length)
+            is_stored &= not self._session.settings.require_salt or bool(request._user_cache_salt)  # noqa: SLF001
             access.client.announce_prompt(tag, len(request.origin_input_ids), blocks, stored=is_stored)
             if self._sees_ends:
                 request.weft_announced = (tag, len(blocks), access)

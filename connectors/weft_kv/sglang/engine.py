@@ -36,6 +36,8 @@ class Engine:
     """For each pool that uses the indices of another, that other's name."""
     window: int = 0
     """Tokens of the sliding window."""
+    repeats: int | None = None
+    """Consecutive ranks that have the same bytes in replicated pools; ``None`` for all."""
     shortest_hit: int = 0
     """SGLang loads no hit of fewer tokens."""
     device_tokens: int = 0

@@ -34,8 +34,8 @@ class Group:
         return self.tail.slots[rank % self.shares :: self.shares] if self.tail else range(0)
 
 
-def plan(ranks: Sequence[RankShape], tp_size: int, *, tails: bool) -> list[Group]:
-    """Return the groups, with the block first."""
+def plan(ranks: Sequence[RankShape], tp_size: int, repeats: int, *, tails: bool) -> list[Group]:
+    """Return the groups, with the block first. ``repeats``: so many consecutive ranks have the bytes of a replicated pool."""
     shapes = {name: shape for rank in ranks for name, shape in rank.pools.items()}
     is_joint = tails or not _had_separate_pools(ranks, tp_size)
     members: dict[str, list[str]] = {KV: []}
@@ -43,7 +43,7 @@ def plan(ranks: Sequence[RankShape], tp_size: int, *, tails: bool) -> list[Group
         source = shapes[shape.source]
         joins = is_joint and (shape.page_size, shape.is_replicated) == (source.page_size, source.is_replicated)
         members.setdefault(shape.source if joins else name, []).append(name)
-    block, *others = (_group(name, pools, ranks, tp_size if shapes[name].is_replicated else 1) for name, pools in members.items())
+    block, *others = (_group(name, pools, ranks, repeats if shapes[name].is_replicated else 1) for name, pools in members.items())
     if len(block.page_bytes) < len(ranks):
         message = "a rank has no layer with full attention, of which a block could consist: use fewer pipeline stages"
         raise UnsupportedError(message)
@@ -55,7 +55,7 @@ def plan(ranks: Sequence[RankShape], tp_size: int, *, tails: bool) -> list[Group
         if not is_joint or not span or len(group.page_bytes) < len(ranks):
             groups.append(group)
             continue
-        shares = 1 if group.writers == block.writers else tp_size
+        shares = 1 if group.writers == block.writers else repeats
         slots = shares * max(-(-size // block.page_bytes[rank]) for rank, size in group.page_bytes.items())
         groups.append(replace(group, tail=Tail(range(first, first + slots), span), shares=shares))
         first += slots

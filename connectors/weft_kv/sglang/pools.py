@@ -18,6 +18,12 @@ if TYPE_CHECKING:
 KV: Final = "kv"
 """The pool whose pages make up a prefix. With DeepSeek V4 it has no bytes, and only lends its indices to others."""
 
+WINDOW: Final = "swa"
+"""The pool of the layers with a sliding window."""
+
+STATE: Final = "mamba"
+"""The pool of recurrent states. One belongs to the last page before it."""
+
 DRAFT: Final = "draft"
 """How the names of a draft model's pools begin."""
 
@@ -33,7 +39,7 @@ class PoolShape(NamedTuple):
     span: int
     """A hit needs only so many of its last pages; 0 if it needs all, or if that is not known."""
     is_replicated: bool
-    """Whether all tensor-parallel ranks have the same bytes, which the first of them stores."""
+    """Whether several tensor-parallel ranks have the same bytes, which the first of them stores."""
 
 
 class RankShape(NamedTuple):
@@ -56,7 +62,7 @@ def shapes_of(
             page_size=pool.page_size,
             page_bytes=sum(sizes),
             source=sources.get(name, name),
-            span={"mamba": 1, "swa": -(-window // pool.page_size)}.get(name, 0),
+            span={STATE: 1, WINDOW: -(-window // pool.page_size)}.get(name, 0),
             is_replicated=_is_replicated(config, name, pool),
         )
     return shapes
@@ -74,7 +80,7 @@ def _sizes(name: str, pool: HostKVCache) -> list[int]:
 
 def _is_replicated(config: HiCacheStorageConfig, name: str, pool: HostKVCache) -> bool:
     """The same rule as ``HybridCacheController.should_backup``."""
-    if config.tp_size == 1 or name == "mamba" or not getattr(config, "is_rank_replicated", config.is_mla_model):
+    if config.tp_size == 1 or name == STATE or not getattr(config, "is_rank_replicated", config.is_mla_model):
         return False
     if not name.startswith(DRAFT) or all(kind.__name__ != "MHATokenToKVPoolHost" for kind in type(pool).__mro__):
         return True

@@ -21,7 +21,7 @@ from weft_kv.sglang.comparison import Comparison
 from weft_kv.sglang.engine import Engine
 from weft_kv.sglang.log import logger
 from weft_kv.sglang.pages import Pages, TailPages
-from weft_kv.sglang.plan import plan
+from weft_kv.sglang.plan import Group, plan
 from weft_kv.sglang.pools import KV, PoolShape, RankShape, shapes_of
 from weft_kv.sglang.ranks import Ranks
 from weft_kv.sglang.unsupported import UnsupportedError
@@ -66,9 +66,12 @@ class Session:
         contract.check(config)
         self.settings = settings
         self.weights = weights
+        self.rank = ranks.rank
         self.is_first = ranks.rank == 0
         self.pages: dict[str, Pages] = {}
         """By pool, once the rank is attached. The pools of a group have the same, and those without bytes have none."""
+        self.groups: dict[str, Group] = {}
+        """By name, once the rank is attached."""
         self.shapes = shapes_of(config, pools, engine.sources, engine.window)
         self._pools = pools
         self._engine = engine
@@ -198,7 +201,8 @@ class Session:
         (described,) = self._ranks.collect("model", self._ranks.of_engine[:1]) or []
         published = self._ranks.collect("shape", self._ranks.of_engine) or []
         shapes = [RankShape(host, {name: PoolShape(*shape) for name, shape in pools.items()}) for host, pools in published]
-        groups = plan(shapes, self._ranks.tp_size, tails=self.settings.tails)
+        groups = plan(shapes, self._ranks.tp_size, self._engine.repeats or self._ranks.tp_size, tails=self.settings.tails)
+        self.groups = {group.name: group for group in groups}
         rank = self._ranks.rank
         for group in groups:
             pools = [self._pools[name] for name in group.pools if name in self.shapes and self.shapes[name].page_bytes]

@@ -7,18 +7,18 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from weft_kv.settings import Settings
 from weft_kv.sglang.hooks import Hooks
-from weft_kv.sglang.linker.pool import DevicePool
 from weft_kv.sglang.linker.tree import Tree
 from weft_kv.sglang.listing import Listing
-from weft_kv.sglang.pools import KV
 from weft_kv.sglang.ranks import Ranks, new_store
 from weft_kv.sglang.scheduler import Observer
 
 if TYPE_CHECKING:
+    from weft_kv.sglang.linker.description import Description
     from weft_kv.sglang.linker.planner import Planner
     from weft_kv.sglang.linker.rank import Rank, Saved
     from weft_kv.sglang.session import Session
@@ -43,10 +43,10 @@ class Connection:
         self._off = threading.Lock()
         """Taken for good when weft turns off."""
 
-    def start(self, pool: DevicePool) -> None:
+    def start(self, cache: Description) -> None:
         """Attach in the background."""
         ranks = Ranks(self._config, new_store())
-        settings = Settings.read(self._listing.settings())
+        settings = replace(Settings.read(self._listing.settings()), tails=True)
         self._observer = Observer(self._scheduler, self.hooks, ranks, settings.revision)
 
         from weft_kv.sglang.announcer import Announcer
@@ -55,8 +55,9 @@ class Connection:
         from weft_kv.sglang.linker.rank import Rank
         from weft_kv.sglang.session import Session
 
-        engine = Engine.of(self._scheduler)
-        session = self._session = Session(self._config, settings, {KV: pool}, engine, ranks, self._observer.weights, Counter())
+        engine = replace(Engine.of(self._scheduler), window=Tree(self._scheduler.tree_cache).window, repeats=cache.repeats)
+        self._config.is_mla_model = cache.repeats > 1
+        session = self._session = Session(self._config, settings, cache.pools, engine, ranks, self._observer.weights, Counter())
         announcer = Announcer(self._scheduler, session, self.hooks, self._announce_prefills, names_pairs=False)
         if session.is_first:
             Detours(self._scheduler, session, self.hooks, names_pairs=False)
@@ -68,7 +69,7 @@ class Connection:
 
         self._observer.on_request = on_request
         self.deadline = settings.deadline
-        self.rank = Rank(session, engine, pool)
+        self.rank = Rank(session, engine, cache.pools)
         session.start(self.turn_off)
 
     def planner(self) -> Planner | None:
@@ -79,7 +80,7 @@ class Connection:
         if self._planner is None and (access := session.access()) is not None:
             from weft_kv.sglang.linker.planner import Planner
 
-            self._planner = Planner(session, access.client, Tree(self._scheduler.tree_cache), rank.pool.page_bytes)
+            self._planner = Planner(session, access.client, Tree(self._scheduler.tree_cache), rank.pools)
         return self._planner
 
     def refresh_weights(self) -> None:

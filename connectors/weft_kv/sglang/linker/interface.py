@@ -10,15 +10,15 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from sglang.srt.mem_cache.hicache_storage import HiCacheStorageConfig
+from sglang.srt.mem_cache.hicache_storage import HiCacheStorageConfig, PoolName
 from sglang.srt.mem_cache.unified_cache.unified_cache_linker import LayerWiseLoadCounter, UnifiedCacheLinker
 from sglang.srt.runtime_context import get_parallel
 
 from weft_kv.injected import failures
 from weft_kv.sglang.linker.connection import Connection
+from weft_kv.sglang.linker.description import describe
 from weft_kv.sglang.linker.group import Group
-from weft_kv.sglang.linker.pool import DevicePool
-from weft_kv.sglang.linker.tier import Tier
+from weft_kv.sglang.linker.tier import Tier, Transfer
 from weft_kv.sglang.scheduler import find_scheduler
 from weft_kv.sglang.unsupported import UnsupportedError
 
@@ -35,7 +35,8 @@ class WeftLinker(UnifiedCacheLinker):  # type: ignore[misc]  # SGLang has no typ
         failures.forget()
         self.forward_stream = forward_stream
         self.layer_done_counter = LayerWiseLoadCounter(0)
-        self.pools: dict[Any, object] = {}
+        self.pools: dict[Any, object] = {PoolName.SWA: None}
+        """SGLang passes no pages of a window that is not named here."""
         self._params = params
         self._group = Group(params.attn_tp_cache_group)
         self._scheduler = find_scheduler()
@@ -51,7 +52,7 @@ class WeftLinker(UnifiedCacheLinker):  # type: ignore[misc]  # SGLang has no typ
 
     def load(self, rid: str, transfers: list[Any]) -> bool:
         """Load them. Returns whether that has succeeded in all ranks."""
-        return self._tier is not None and self._tier.load(rid, transfers[0].keys, transfers[0].device_indices)
+        return self._tier is not None and self._tier.load(rid, _transfers_of(transfers))
 
     def start_layer_wise_loading(self) -> int:
         """Return that a batch has nothing to wait for."""
@@ -69,7 +70,7 @@ class WeftLinker(UnifiedCacheLinker):  # type: ignore[misc]  # SGLang has no typ
         """Begin to save new pages of the tree."""
         if self._tier is None or not transfers:
             return False
-        self._tier.save(transfers[0].keys, transfers[0].device_indices)
+        self._tier.save(_transfers_of(transfers))
         return True
 
     def num_completed_offloads(self) -> int:
@@ -104,12 +105,16 @@ class WeftLinker(UnifiedCacheLinker):  # type: ignore[misc]  # SGLang has no typ
         if self._scheduler.draft_worker is not None or self._scheduler.enable_unified_memory:
             message = "--weft cannot copy the pages of draft models, or of unified memory: use weft as SGLang's storage backend"
             raise UnsupportedError(message)
-        pool = DevicePool(self._params.token_to_kv_pool_allocator.get_kvcache())
-        self._config.is_mla_model = pool.is_latent
+        model = self._scheduler.tp_worker.model_runner.model
+        cache = describe(self._params, set(self._scheduler.tree_cache.components), model, self._group.size)
         tier = Tier(self._scheduler, self._group, self._connection, self.record_transfer_ready)
         tier.install(self._connection.hooks)
         self._tier = tier
-        self._connection.start(pool)
+        self._connection.start(cache)
+
+
+def _transfers_of(transfers: list[Any]) -> list[Transfer]:
+    return [Transfer(str(one.name), one.keys, one.device_indices) for one in transfers]
 
 
 def _config_of(arguments: Any, group: Group, settings: Any) -> HiCacheStorageConfig:

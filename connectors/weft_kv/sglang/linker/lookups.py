@@ -46,7 +46,10 @@ class Lookups:
             return lacking.start
         if is_awaited and self._may_wait:
             self._may_wait = lookup.wait(LOOKUP_WAIT)
-        return first + len(lookup) if lookup.done else None
+        if not lookup.done:
+            return None
+        prompt.matched = first + lookup.matched
+        return first + len(lookup)
 
     def release(self, prompt: Prompt) -> None:
         """Unpin the pages of a prompt."""

@@ -24,6 +24,8 @@ class Hit(NamedTuple):
     """Pages that it does not compute."""
     checked: tuple[str, ...] = ()
     """Names of the pages after these, which it computes although they are cached, to compare both."""
+    branch: int = 0
+    """Pages that are stored, if it cannot use them all for lack of a window or a state. It should leave a checkpoint there."""
     is_pending: bool = False
     """Whether it has to wait for the node."""
 
@@ -32,6 +34,9 @@ class WriteBack(NamedTuple):
     """Pages that are saved again, in the order of their prefix."""
 
     scope: Scope
+    pool: str
     node: int
     """Of SGLang's tree. They are on the path to it."""
     names: list[str]
+    places: list[int] | None = None
+    """If they have just left the tree: where they are among the pages that SGLang is about to free."""

@@ -5,30 +5,35 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from typing import Any
 
 from weft_kv._native import BlockHasher, Client
 from weft_kv.misses import Misses
 from weft_kv.sglang.linker.backed import BackedPages
-from weft_kv.sglang.linker.lookups import Lookups
+from weft_kv.sglang.linker.lookups import LOOKUP_WAIT, Lookups
 from weft_kv.sglang.linker.orders import Hit, Scope, WriteBack
+from weft_kv.sglang.linker.pool import DevicePool
 from weft_kv.sglang.linker.prompt import Prompt
-from weft_kv.sglang.linker.tree import Tree
-from weft_kv.sglang.pools import KV
+from weft_kv.sglang.linker.tree import TailPage, Tree
+from weft_kv.sglang.pools import KV, STATE
 from weft_kv.sglang.prefills import tag_of
 from weft_kv.sglang.session import Session
+from weft_kv.tails import slot_hash
 from weft_kv.withholding import Withholding
 
 
 class Planner:
     """The decisions for one engine. Only its scheduler's thread uses this."""
 
-    def __init__(self, session: Session, client: Client, tree: Tree, page_bytes: int) -> None:
+    def __init__(self, session: Session, client: Client, tree: Tree, pools: dict[str, DevicePool]) -> None:
+        page_bytes = pools[KV].page_bytes
         self.backed = BackedPages(client, tree, page_bytes)
         self.lookups = Lookups(client, session.settings.load_deadline)
         self._session = session
         self._client = client
         self._tree = tree
+        self._pools = pools
         self._token_bytes = page_bytes / tree.page_size
         self._misses = Misses(tree.page_size)
         self._loaded: set[str] = set()
@@ -54,7 +59,8 @@ class Planner:
             prompt.checked = self._checked(withholding, prompt, range(lacking.start, found))
             self._misses.missed(prompt.names[found:])
         end = min(found, prompt.checked.start) if prompt.checked else found
-        return Hit(prompt.scope, min(lacking.start, end), end, tuple(prompt.names[end : min(found, prompt.checked.stop)]))
+        checked = tuple(prompt.names[end : min(found, prompt.checked.stop)])
+        return Hit(prompt.scope, min(lacking.start, end), end, checked, prompt.matched if prompt.matched > found else 0)
 
     def record_load(self, request: Any, pages: range, seconds: float) -> None:
         """A request has loaded these pages."""
@@ -64,7 +70,8 @@ class Planner:
             prompt.tiers = Counter({tier: count * self._tree.page_size for tier, count in tiers.items()})
             prompt.load_seconds = lookup.seconds + seconds
             self.lookups.release(prompt)
-            if self._backs(prompt):
+            # With recurrent layers, they enter the tree only with the next state, which a short request never reaches.
+            if self._backs(prompt) and STATE not in self._pools:
                 self.backed.add_loaded(prompt.scope, prompt.blocks[pages.start : pages.stop])
 
     def announce(self, batch: Any) -> None:
@@ -93,15 +100,17 @@ class Planner:
             self._client.computes(rate)
             self.backed.budget.prefill_speed = rate * self._token_bytes
 
-    def record_insert(self, request: Any) -> None:
-        """A request has inserted pages. Each is backed once, or a running request would bring cleared ones back."""
+    def record_insert(self, request: Any, tails: list[TailPage]) -> None:
+        """A request has inserted pages, with these tails. Each is backed once, or a running request would bring cleared ones back."""
         if (prompt := _prompt_of(request)) is None:
+            self._add_tails(None, tails)
             return
         new = range(prompt.inserted, min(self._tree.shared_pages(request), len(prompt.names)))
         prompt.inserted = max(new.start, new.stop)
         self._loaded.update(prompt.names[max(new.start, prompt.loaded.start) : min(new.stop, prompt.loaded.stop)])
-        if self._backs(prompt):
+        if is_backed := self._backs(prompt):
             self.backed.add(prompt.scope, request.last_node, prompt.names, prompt.blocks, new)
+        self._add_tails(prompt if is_backed else None, tails)
 
     def evict(self, leaf: int) -> list[WriteBack]:
         """Return what has to be written back before a leaf is evicted."""
@@ -125,6 +134,18 @@ class Planner:
         prompt.is_backed |= self.backed.is_wanted or prompt.has_gap
         return prompt.is_backed and self._session.settings.write_back and self._session.may_store(prompt.scope.revision)
 
+    def _add_tails(self, backed: Prompt | None, tails: list[TailPage]) -> None:
+        """To read their indices waits for the device."""
+        if backed is None and not self.backed.has_tails:
+            return
+        for tail in tails:
+            (number,) = self._pools[tail.pool].pages_of(tail.indices)
+            if backed is not None and (rule := self._session.groups[tail.pool].tail):
+                slots = [slot_hash(backed.blocks[tail.position], slot) for slot in rule.slots]
+                self.backed.add_tail(backed.scope, tail, number, slots)
+            else:
+                self.backed.drop_tail(tail.pool, number)
+
     def _name(self, request: Any, prompt: Prompt, end: int) -> None:
         if end > len(prompt.names):
             names = self._tree.names(request, prompt.names, end)
@@ -133,9 +154,22 @@ class Planner:
 
     def _checked(self, withholding: Withholding, prompt: Prompt, loaded: range) -> range:
         """A much-used prefix is loaded only once, so later hits on the device count, too, by their last pages."""
+        has_tails = bool(self._tree.tails)
+        usable = partial(self._checkpoint, prompt, loaded) if has_tails else int
         if not loaded and loaded.stop and prompt.names[loaded.stop - 1] in self._loaded:
             loaded = range(max(0, loaded.stop - 2), loaded.stop)
-        return loaded[withholding.shorten(prompt.blocks[loaded.start : loaded.stop], lambda end: end) :]
+        return loaded[withholding.shorten(prompt.blocks[loaded.start : loaded.stop], usable, has_tails=has_tails) :]
+
+    def _checkpoint(self, prompt: Prompt, loaded: range, most: int) -> int:
+        """Return how many of the loaded pages, up to ``most``, are usable by the tails that the node has at hand."""
+        if not loaded or not most:
+            return 0
+        client = self._session.pages[KV].client.of(prompt.scope.owner)
+        lookup = client.lookup_usable(prompt.blocks[: loaded.start + most], LOOKUP_WAIT, skip=loaded.start)
+        try:
+            return len(lookup) if lookup.wait(self._session.settings.deadline) else 0
+        finally:
+            lookup.release()
 
 
 def _prompt_of(request: Any) -> Prompt | None:

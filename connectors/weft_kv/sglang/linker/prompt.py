@@ -20,6 +20,8 @@ class Prompt:
     lookup: Lookup | None = None
     looked_up_from: int = 0
     """The page with which that begins."""
+    matched: int = 0
+    """Leading pages that exist, with or without their tails."""
     has_gap: bool = False
     """Whether the node has lost pages that the device has. No other engine would get past them."""
     is_backed: bool = False

@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from typing import NamedTuple
 
 import torch
 
-from weft_kv._native import PageCopier, Permit
 from weft_kv.deviation import deviation, tolerance
-from weft_kv.finite import layouts_of
 from weft_kv.sglang.engine import Engine
+from weft_kv.sglang.linker.copier import Copier
 from weft_kv.sglang.linker.orders import Scope
 from weft_kv.sglang.linker.pool import DevicePool
 from weft_kv.sglang.pools import KV
@@ -36,34 +35,24 @@ class Saved(NamedTuple):
 class Rank:
     """One rank's copies. Safe from any thread. The device must have finished with the pages."""
 
-    def __init__(self, session: Session, engine: Engine, pool: DevicePool) -> None:
-        self.pool = pool
+    def __init__(self, session: Session, engine: Engine, pools: dict[str, DevicePool]) -> None:
+        self.pools = pools
         self._session = session
-        self._tolerance = tolerance(pool.dtype, quantised=engine.is_quantised, four_bits=engine.has_four_bits)
-        self._numbers = layouts_of([[(0, pool.page_bytes, pool.dtype)]])
-        self._writes = session.is_first or not session.shapes[KV].is_replicated
+        self._slot_bytes = pools[KV].page_bytes
+        self._tolerance = partial(tolerance, quantised=engine.is_quantised, four_bits=engine.has_four_bits)
 
     @cached_property
-    def _copier(self) -> PageCopier:
-        buffers = self.pool.buffers
-        runs = [(one.data_ptr(), one.shape[1], one.stride(0), 0, 1) for one in buffers]
-        return PageCopier(
-            None if buffers[0].is_cpu else buffers[0].device.index,
-            [runs],
-            pages=min(map(len, buffers)),
-            slot_bytes=self.pool.page_bytes,
-            pinned_bytes=self._session.settings.pinned_bytes,
-        )
+    def _copiers(self) -> dict[str, Copier]:
+        return {name: Copier(pool, self._slot_bytes, self._session.settings.pinned_bytes) for name, pool in self.pools.items()}
 
-    def load(self, scope: Scope, names: list[str], pages: list[int]) -> bool:
+    def load(self, scope: Scope, pool: str, names: list[str], pages: list[int]) -> bool:
         """Load pages that the first rank has pinned. Returns whether all have arrived."""
         if not self._is_current(scope):
             return False
-        blocks, deadline = self._session.pages[KV], self._session.settings.deadline
-        lookup = blocks.client.of(scope.owner).lookup(blocks.hashes(names, scope.revision), deadline)
+        stored, deadline = self._session.pages[pool], self._session.settings.deadline
+        lookup = stored.client.of(scope.owner).lookup(stored.hashes(names, scope.revision), deadline)
         try:
-            is_whole = lookup.wait(deadline) and len(lookup) == len(names)
-            return is_whole and self._copier.load(lookup, 0, _rows(pages), after=0) == len(names)
+            return lookup.wait(deadline) and self._copiers[pool].load(lookup, pages)
         finally:
             lookup.release()
 
@@ -71,21 +60,19 @@ class Rank:
         """Whether the pages that the engine computes now may be stored in this scope."""
         return self._session.may_store(scope.revision)
 
-    def save(self, scope: Scope, names: list[str], pages: list[int], *, is_write_back: bool = False) -> Saved:
+    def save(self, scope: Scope, pool: str, names: list[str], pages: list[int], *, is_write_back: bool = False) -> Saved:
         """Store those of some pages that the node lacks."""
-        blocks = self._session.pages.get(KV)
-        if blocks is None or not self._writes or not names:
-            return Saved(is_done=blocks is not None)
-        client = blocks.client.writing_back() if is_write_back else blocks.client
-        client = client.of(scope.owner).with_numbers(self._numbers)
+        stored, rank = self._session.pages.get(pool), self._session.rank
+        if stored is None or self._session.groups[pool].writers[rank] != rank or not names:
+            return Saved(is_done=stored is not None)
+        client = stored.client.writing_back() if is_write_back else stored.client
         begun = time.monotonic()
-        done = self._copier.store(client, blocks.hashes(names, scope.revision), _rows(pages), Permit(), after=0)
-        stored_bytes = 0 if done.refused else done.stored * self.pool.page_bytes
-        return Saved(not done.refused, time.monotonic() - begun, stored_bytes)
+        done = self._copiers[pool].store(client.of(scope.owner), stored.hashes(names, scope.revision), pages)
+        return Saved(not done.refused, time.monotonic() - begun, 0 if done.refused else done.stored * self._slot_bytes)
 
     def comparison(self, scope: Scope, names: tuple[str, ...], pages: list[int]) -> Callable[[], None]:
         """Read computed pages, and return the job that compares them with the stored ones."""
-        computed = self.pool.read(pages)
+        computed = self.pools[KV].read(pages)
         access = self._session.access(wait=False)
 
         def compare() -> None:
@@ -105,9 +92,5 @@ class Rank:
         return access is not None and access.revision == scope.revision
 
     def _deviation(self, computed: list[torch.Tensor], stored: torch.Tensor) -> tuple[float, float]:
-        pairs = zip(computed, stored.split([len(piece) for piece in computed]), strict=True)
-        return worst([(deviation(ours[None], theirs[None], self.pool.dtype), self._tolerance) for ours, theirs in pairs])
-
-
-def _rows(pages: list[int]) -> list[tuple[int, list[int]]]:
-    return [(0, [page]) for page in pages]
+        pieces = zip(computed, stored.split([len(piece) for piece in computed]), self.pools[KV].buffers, strict=True)
+        return worst([(deviation(ours[None], theirs[None], of.dtype), self._tolerance(of.dtype)) for ours, theirs, of in pieces])

@@ -11,13 +11,17 @@ import re
 import time
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+import torch
 
 from weft_kv.sglang.hooks import Hooks
 from weft_kv.sglang.linker.group import Group
-from weft_kv.sglang.linker.orders import Hit, WriteBack
+from weft_kv.sglang.linker.orders import Hit, Scope, WriteBack
 from weft_kv.sglang.linker.saves import Saves
-from weft_kv.sglang.linker.tree import EVICT, Tree
+from weft_kv.sglang.linker.tree import EVICT, TailPage, Tree
+from weft_kv.sglang.pools import KV
 from weft_kv.sglang.transfers import NEEDS_IDLE
 
 if TYPE_CHECKING:
@@ -34,6 +38,14 @@ RESTS: Final = re.compile(f"{NEEDS_IDLE.pattern}|PauseGeneration")
 """Types of the messages after which the engine has no cache, or takes no steps."""
 
 
+class Transfer(NamedTuple):
+    """Pages of one pool, in the order of their prefix."""
+
+    pool: str
+    names: list[str]
+    indices: torch.Tensor
+
+
 class Tier:
     """One rank's. ``ready`` records what the device has to finish before its pages are copied."""
 
@@ -48,6 +60,9 @@ class Tier:
         self._requests: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
         self._inserting: Any = None
         """The request whose pages SGLang is putting into its tree."""
+        self._first_inserted = 0
+        self._offered: set[tuple[str, str]] = set()
+        """Pool and name of the pages that SGLang has offered meanwhile."""
 
     def install(self, hooks: Hooks) -> None:
         """Follow what the linker's interface does not tell."""
@@ -57,44 +72,38 @@ class Tier:
         hooks.add(self._cache, "checkpoint", before=self._before_insert, after=self._after_insert)
         hooks.add(self._cache, EVICT, before=self._before_eviction)
         hooks.replace(self._cache, "check_prefetch_progress", self._may_run)
+        for pool, component in self._tree.tails.items():
+            hooks.add(component, "apply_component_action", before=partial(self._before_action, pool))
+        if self._tree.tails:
+            hooks.replace(self._cache, "match_prefix", partial(self._match, self._cache.match_prefix))
 
     def loadable(self, rid: str, pages: int) -> int:
         """Return how many of the pages after its hit on the device a request loads."""
         hit = _hit_of(self._requests.get(rid))
         return min(pages, hit.end - hit.on_device)
 
-    def load(self, rid: str, names: list[str], indices: Any) -> bool:
-        """Load these, in all ranks or in none."""
+    def load(self, rid: str, transfers: list[Transfer]) -> bool:
+        """Load these, in all ranks or in none. The first are the blocks."""
         request, begun = self._requests[rid], time.monotonic()
         hit = _hit_of(request)
 
         def copy(rank: Rank) -> bool:
             self._ready().synchronize()
-            return hit.scope is not None and rank.load(hit.scope, names, rank.pool.pages_of(indices))
+            # A tail is the likeliest to be missing.
+            numbered = ((pool, names, rank.pools[pool].pages_of(indices)) for pool, names, indices in reversed(transfers))
+            return hit.scope is not None and all(rank.load(hit.scope, *one) for one in numbered)
 
         if not self._group.all(is_done=bool(self._copy(copy))):
             return False
-        request.weft_loaded = set(names)
-        pages = range(hit.on_device, hit.on_device + len(names))
+        request.weft_loaded = set(transfers[0].names)
+        pages = range(hit.on_device, hit.on_device + len(transfers[0].names))
         self._plan(lambda planner: planner.record_load(request, pages, time.monotonic() - begun))
         return True
 
-    def save(self, names: list[str], indices: Any) -> None:
+    def save(self, transfers: list[Transfer]) -> None:
         """Begin to save pages that have entered the tree. Those that fail are offered again with the next request."""
-        scope, loaded = _hit_of(self._inserting).scope, getattr(self._inserting, "weft_loaded", ())
-        ready = self._copy(lambda rank: self._ready() if scope is not None and rank.may_save(scope) else None)
-        if scope is None or ready is None:
-            self.saves.add(lambda: False)
-            return
-        first = next((at for at, name in enumerate(names) if name not in loaded), len(names))
-
-        def copy(rank: Rank) -> bool:
-            ready.synchronize()
-            saved = rank.save(scope, names[first:], rank.pool.pages_of(indices)[first:])
-            self._connection.record_save(saved, is_reserved=False)
-            return saved.is_done
-
-        self.saves.add(lambda: bool(self._copy(copy)))
+        self._offered.update((pool, name) for pool, names, _ in transfers if pool != KV for name in names)
+        self.saves.add(self._save_of(self._inserting, transfers))
 
     def hand_over(self, seconds: float) -> None:
         """Write back what only the device has, the latest first, and back nothing any more."""
@@ -128,7 +137,7 @@ class Tier:
         return not hit.is_pending
 
     def _before_insert(self, request: Any, up_to: int, *_others: Any) -> None:
-        self._inserting = request
+        self._inserting, self._first_inserted, self._offered = request, self._tree.shared_pages(request), set()
         hit, end = _hit_of(request), up_to // self._tree.page_size
         self._plan(lambda planner: planner.extend(request, end))
         # The insert replaces computed pages by those that the tree has.
@@ -139,14 +148,49 @@ class Tier:
         def read(rank: Rank) -> Callable[[], None]:
             self._ready().synchronize()
             names = hit.checked[pages.start - hit.end : pages.stop - hit.end]
-            return rank.comparison(scope, names, rank.pool.pages_of(self._tree.indices_of(request, pages)))
+            return rank.comparison(scope, names, rank.pools[KV].pages_of(self._tree.indices_of(request, pages)))
 
         if compare := self._copy(read):
             self.saves.add_comparison(lambda: self._connection.attempt("comparing pages", compare))
 
     def _after_insert(self) -> None:
         request, self._inserting = self._inserting, None
-        self._plan(lambda planner: planner.record_insert(request))
+        tails = self._tree.tails_of(request, self._first_inserted) if self._tree.tails else []
+        self._save_unoffered(request, tails)
+        self._plan(lambda planner: planner.record_insert(request, tails))
+
+    def _save_unoffered(self, request: Any, tails: list[TailPage]) -> None:
+        """SGLang offers a node once, and not the checkpoint that it gets at a branch. Nothing keeps that for a later save."""
+        transfers = []
+        for pool in self._tree.tails:
+            if own := [one for one in tails if one.pool == pool and (pool, one.name) not in self._offered]:
+                transfers.append(Transfer(pool, [one.name for one in own], torch.cat([one.indices for one in own])))
+        if transfers:
+            self._save_of(request, transfers)()
+
+    def _save_of(self, request: Any, transfers: list[Transfer]) -> Callable[[], bool]:
+        """Return the job that saves what a request has computed of these."""
+        scope, loaded = _hit_of(request).scope, getattr(request, "weft_loaded", ())
+        ready = self._copy(lambda rank: self._ready() if scope is not None and rank.may_save(scope) else None)
+        if scope is None or ready is None:
+            return lambda: False
+
+        def copy(rank: Rank, scope: Scope, transfer: Transfer) -> bool:
+            pool, names, indices = transfer
+            if (first := next((at for at, name in enumerate(names) if name not in loaded), None)) is None:
+                return True
+            ready.synchronize()
+            saved = rank.save(scope, pool, names[first:], rank.pools[pool].pages_of(indices)[first:])
+            self._connection.record_save(saved, is_reserved=False)
+            return saved.is_done
+
+        return lambda: bool(self._copy(lambda rank: all(copy(rank, scope, one) for one in transfers)))
+
+    def _match(self, match: Callable[[Any], Any], params: Any) -> Any:
+        result = match(params)
+        if not (branch := _hit_of(params.req).branch):
+            return result
+        return self._connection.attempt("placing a checkpoint", lambda: self._tree.with_branch(result, branch)) or result
 
     def _begin_step(self) -> None:
         is_idle = self._scheduler.running_batch.is_empty() and self._scheduler.chunked_req is None
@@ -158,23 +202,33 @@ class Tier:
     def _before_eviction(self, leaf: int, *_others: Any) -> None:
         self._write_back(lambda planner: planner.evict(leaf))
 
+    def _before_action(self, pool: str, action: Any) -> None:
+        """Every page of a window, and every state, leaves the tree by this action."""
+        if type(action).__name__ != "FreeComponentDeviceSlot" or not action.indices:
+            return
+        freed = cache(lambda: self._copy(lambda rank: rank.pools[pool].pages_of(torch.cat(action.indices))) or [])
+        self._write_back(lambda planner: planner.backed.take_freed(pool, freed()) if planner.backed.has_tails else [], freed)
+
     def _before_message(self, message: Any, *_others: Any) -> None:
         if RESTS.search(type(message).__name__):
             self.hand_over(self._connection.deadline)
             # SGLang refuses these messages until it has taken the results of all saves.
             self._cache.check_hicache_events()
 
-    def _write_back(self, order: Callable[[Planner], list[WriteBack]]) -> bool:
-        """Returns whether there was anything to write."""
+    def _write_back(self, order: Callable[[Planner], list[WriteBack]], freed: Callable[[], list[int]] = list) -> bool:
+        """Returns whether there was anything to write. ``freed``: the pages that SGLang is about to free."""
         if not (orders := self._group.share(self._plan(order) or None)):
             return False
 
         def copy(rank: Rank) -> None:
             self._ready().synchronize()
-            for scope, node, names in orders:
-                pages = self._tree.find(names, node)
+            for scope, pool, node, names, places in orders:
+                if places is None:
+                    pages = self._tree.find(pool, names, node)
+                else:
+                    pages = {name: freed()[place] for name, place in zip(names, places, strict=True)}
                 found = [name for name in names if name in pages]
-                saved = rank.save(scope, found, [pages[name] for name in found], is_write_back=True)
+                saved = rank.save(scope, pool, found, [pages[name] for name in found], is_write_back=True)
                 self._connection.record_save(saved, is_reserved=True)
 
         self._copy(copy)

@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import torch
 from sglang.srt.mem_cache.common import match_kv_cache
@@ -13,8 +13,23 @@ from sglang.srt.mem_cache.radix_cache import RadixKey
 from sglang.srt.mem_cache.unified_cache.component_type import ComponentType
 from sglang.srt.mem_cache.utils import get_storage_hash_str
 
+from weft_kv.sglang.pools import KV, STATE, WINDOW
+
 EVICT: Final = "_evict_device_leaf"
 """The cache's method through which every page of full attention leaves the tree, unless all do."""
+
+COMPONENTS: Final = {KV: ComponentType.FULL, WINDOW: ComponentType.SWA, STATE: ComponentType.MAMBA}
+"""Those of the tree, by their pools."""
+
+
+class TailPage(NamedTuple):
+    """A state, or a page of a window, that the tree has."""
+
+    pool: str
+    name: str
+    position: int
+    node: int
+    indices: torch.Tensor
 
 
 class Tree:
@@ -24,6 +39,13 @@ class Tree:
         self._cache = cache
         self._core = cache.tree_core
         self.page_size: int = cache.page_size
+        self.tails = {pool: cache.components[kind] for pool, kind in COMPONENTS.items() if pool != KV and kind in cache.components}
+        """The components that have them, by their pools."""
+
+    @property
+    def window(self) -> int:
+        """Tokens of the sliding window that a hit needs; 0 if there is none."""
+        return int(self.tails[WINDOW].sliding_window_size) if WINDOW in self.tails else 0
 
     def match(self, request: Any) -> range:
         """Return the pages that a request could load after the device's hit. This splits nodes, so all ranks have to call it."""
@@ -38,6 +60,17 @@ class Tree:
         """Have a request compute all but so many pages, until the next ``match``."""
         most = min(pages * self.page_size, request._compute_max_prefix_len(len(request.full_untruncated_fill_ids)))
         request._compute_max_prefix_len = lambda _tokens: most
+
+    def with_branch(self, match: Any, pages: int) -> Any:
+        """Return a match whose request leaves a checkpoint after so many pages, as if the tree had a branch there."""
+        hit, tokens = match.device_prefix_len + match.host_hit_length, pages * self.page_size
+        if WINDOW in self.tails and tokens > max(hit, match.swa_branching_seqlen or 0):
+            match = match._replace(swa_branching_seqlen=tokens)
+        if STATE in self.tails:
+            tokens -= tokens % self.tails[STATE].mamba_checkpoint_grid
+            if tokens > max(hit, match.mamba_branching_seqlen or 0):
+                match = match._replace(mamba_branching_seqlen=tokens)
+        return match
 
     def names(self, request: Any, known: list[str], end: int) -> list[str]:
         """Return the names of a request's pages after the ``known`` ones, up to page ``end``."""
@@ -67,13 +100,34 @@ class Tree:
             yield node
             node = self.parent_of(node)
 
-    def find(self, names: Collection[str], last: int) -> dict[str, int]:
+    def tails_of(self, request: Any, first: int) -> list[TailPage]:
+        """Return what the tree has for the pages of a running request, from page ``first`` on."""
+        found, end = list[TailPage](), self.shared_pages(request)
+        for node in self.path_to(request.last_node):
+            if end <= first or not self.tails:
+                break
+            names = self.names_in(node)
+            for pool in self.tails:
+                indices, size = self._indices(pool, node)
+                for back in range(1, min(len(indices) // size, end - first) + 1):
+                    found.append(TailPage(pool, names[-back], end - back, node, indices[len(indices) - back * size :][:size]))
+            end -= len(names)
+        return found[::-1]
+
+    def find(self, pool: str, names: Collection[str], last: int) -> dict[str, int]:
         """Return the numbers of those of these pages that are on the path to a node."""
         wanted, found = set(names), dict[str, int]()
         for node in self.path_to(last):
             if not wanted.isdisjoint(own := self.names_in(node)):
-                firsts = self._core.get_component_device_value(node, ComponentType.FULL)[:: self.page_size].tolist()
-                found |= {name: first // self.page_size for name, first in zip(own, firsts, strict=True) if name in wanted}
-            if len(found) == len(wanted):
+                indices, size = self._indices(pool, node)
+                pairs = zip(reversed(own), reversed(indices[::size].tolist()), strict=False)
+                found |= {name: first // size for name, first in pairs if name in wanted}
+                wanted.difference_update(own)
+            if not wanted:
                 break
         return found
+
+    def _indices(self, pool: str, node: int) -> tuple[torch.Tensor, int]:
+        """Return the indices that a pool has for the last pages of a node, and how many make a page."""
+        indices = self._core.get_component_device_value(node, COMPONENTS[pool])
+        return torch.empty(0) if indices is None else indices, 1 if pool == STATE else self.page_size
