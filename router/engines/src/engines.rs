@@ -35,7 +35,7 @@ pub use self::engine::Engine;
 use crate::discovery::{FoundEngine, Pods, Sources};
 use crate::endpoint::{Endpoint, Program, place, trimmed};
 use crate::kv_events::Published;
-use crate::models::{Aliases, Models, Tokenizers};
+use crate::models::{Aliases, ModelCard, Models, Tokenizers};
 use crate::services::Services;
 use crate::tls::Trust;
 use crate::unattached;
@@ -397,7 +397,10 @@ impl Engines {
                 engine.due = Some(Instant::now() + if is_complete { Self::ASK_EVERY } else { Self::ASK_AGAIN });
                 engine.last_error = None;
                 self.newly_listed.extend(engine.lists_models.then(|| Arc::clone(&endpoint)));
-                if engine.lists_models && engine.listed != listed {
+                // Without its `/server_info`, an SGLang may have another name than it was started with.
+                let was_renamed = |card: &ModelCard| engine.listed.iter().any(|it| it.other_names.contains(&card.id));
+                let is_same = engine.listed == listed || (!is_complete && listed.first().is_some_and(was_renamed));
+                if engine.lists_models && !is_same {
                     let models = listed.iter().map(|model| model.id.as_str()).collect::<Vec<_>>().join(", ");
                     info!(endpoint = %endpoint.id, models, "an engine lists its models");
                     engine.listed = listed;

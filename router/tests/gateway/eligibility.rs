@@ -140,6 +140,27 @@ async fn an_engine_serves_without_its_node_until_another_model_has_its_address()
 }
 
 #[tokio::test]
+async fn an_sglang_that_lists_the_folder_of_new_weights_keeps_its_model() {
+    let mut engine = Engine::start().await;
+    let cards = json!([{"id": "/step-2", "owned_by": "sglang"}, {"id": "tuned", "parent": "/step-2"}]);
+    engine.show("/v1/models", &json!({"data": cards}).to_string());
+    engine.show("/server_info", r#"{"served_model_name": "coder"}"#);
+    let cluster = Cluster::of_roster(&[&engine], |_| ()).await;
+    lose_first_node(&cluster);
+    state(&cluster, "replaced", 1).await;
+
+    engine.show("/server_info", r#"{"served_model_name": "sim-8b"}"#);
+    state(&cluster, "healthy", 1).await;
+    for (model, sent) in [("sim-8b", "sim-8b"), ("/step-2", "sim-8b"), ("tuned", "sim-8b:tuned")] {
+        let responding = cluster.posting(CHAT, &chat("hello", false).replace("sim-8b", model));
+        let asked = engine.asked().await;
+        assert_eq!(asked.body, chat("hello", false).replace("sim-8b", sent));
+        asked.answer_json("{}");
+        assert!(responding.await.unwrap().status().is_success());
+    }
+}
+
+#[tokio::test]
 async fn an_engine_that_registers_the_address_of_a_lost_one_counts_once() {
     let mut engine = Engine::start().await;
     let cluster = Cluster::of_roster(&[&engine, &engine], |_| ()).await;

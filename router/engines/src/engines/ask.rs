@@ -38,11 +38,31 @@ pub(super) async fn ask(upstream: Upstream, endpoint: Arc<Endpoint>, places: Arc
     );
     let mut answer = answer.unwrap_or_else(|_| Err(format!("no answer within {WITHIN:?}")));
     // Each time, since another version may have taken its place behind a proxy.
-    if let Ok((_, Program::Sglang(info))) = &mut answer {
-        let text = timeout(WITHIN, limits::text(&upstream, &endpoint, "/server_info")).await;
-        *info = text.ok().flatten().as_deref().map(SglangInfo::read);
+    if let Ok((cards, Program::Sglang(info))) = &mut answer
+        && let Ok(Some(text)) = timeout(WITHIN, limits::text(&upstream, &endpoint, "/server_info")).await
+    {
+        *info = Some(SglangInfo::read(&text));
+        if endpoint.is_registered {
+            name_as_started(cards, &text);
+        }
     }
     (endpoint, looked_up.ok().flatten(), answer)
+}
+
+/// Gives an SGLang's model the name that it was started with, and has registered. After `/update_weights_from_disk`,
+/// 1.0.1 lists the folder of the weights instead (`_update_model_path_info` in `managers/tokenizer_manager.py`), and
+/// answers to both.
+fn name_as_started(cards: &mut [ModelCard], server_info: &str) {
+    let info: Value = serde_json::from_str(server_info).unwrap_or_default();
+    // In any name but the listed one, it takes a colon for the beginning of an adapter's.
+    let Some(started) = info["served_model_name"].as_str().filter(|name| !name.contains(':')) else { return };
+    for card in cards {
+        let listed = card.parent.as_ref().unwrap_or(&card.id);
+        let Some(adapter) = card.id.strip_prefix(listed).filter(|_| listed != started) else { continue };
+        let id = format!("{started}{adapter}");
+        card.other_names.push(replace(&mut card.id, id));
+        card.parent = card.parent.as_ref().map(|_| started.to_owned());
+    }
 }
 
 /// Reads an engine's limits or gauges, as soon as one of the `places` is free.
