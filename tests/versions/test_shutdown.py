@@ -2,12 +2,14 @@
 
 import asyncio
 import signal
+import threading
 import time
 import unittest
 
 import zmq.asyncio
 from vllm.v1.engine.core import EngineCoreProc
 from vllm.v1.engine.core_client import AsyncMPClient, BackgroundResources, EngineDeadError
+from vllm.v1.engine.utils import SignalCallback
 from vllm.v1.executor.multiproc_executor import WorkerProc
 from weft_kv.vllm.internals import shutdown
 
@@ -28,6 +30,27 @@ class Server(unittest.IsolatedAsyncioTestCase):
             await client.get_output_async()
         with self.assertRaises(EngineDeadError):
             await asyncio.wait_for(call, 60)
+
+
+class Core(unittest.TestCase):
+    def test_a_signal_within_the_handler_of_another_does_not_wait_for_its_lock(self):
+        woken = threading.Event()
+        callback = SignalCallback(woken.set)
+        lock = callback._event._cond  # noqa: SLF001
+
+        def handler(*_args):
+            self.assertTrue(lock.acquire(blocking=False), "the core would hang here")
+            try:
+                signal.raise_signal(signal.SIGTERM)
+            finally:
+                lock.release()
+            callback.trigger()
+
+        for number in (signal.SIGTERM, signal.SIGINT):
+            self.addCleanup(signal.signal, number, signal.signal(number, handler))
+        shutdown.handle_one_signal_at_a_time()
+        signal.raise_signal(signal.SIGTERM)
+        self.assertTrue(woken.wait(60))
 
 
 class Worker(unittest.TestCase):

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from weft_kv.errors import logged
+from weft_kv.vllm.internals import shutdown
 from weft_kv.vllm.internals.objects import Request
 
 logger = logging.getLogger("vllm.weft")
@@ -138,6 +139,8 @@ class Core:
         """
 
         def run_busy_loop(run: Callable[..., object], *args: object, **kwargs: object) -> object:
+            with logged(logger, "two signals at once may keep the engine from writing back"):
+                shutdown.handle_one_signal_at_a_time()
             try:
                 return run(*args, **kwargs)
             except SystemExit:

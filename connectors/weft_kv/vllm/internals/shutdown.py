@@ -57,6 +57,27 @@ def outlive_core(seconds: float) -> None:
     _handle_stops(put_off)
 
 
+def handle_one_signal_at_a_time() -> None:
+    """If this is the process of a core, have it ignore a signal that interrupts the handler of another.
+
+    Ctrl-C and systemd signal the core, and its server does so, too. The handler of vLLM 0.31 to 0.36 takes a lock
+    (``SignalCallback.trigger``), for which it would then wait for ever.
+    """
+    handler = signal.getsignal(signal.SIGTERM)
+    if not callable(handler) or threading.current_thread() is not threading.main_thread():
+        return
+    handling = threading.Lock()
+
+    def handle(number: int, frame: Any) -> None:
+        if handling.acquire(blocking=False):
+            try:
+                handler(number, frame)
+            finally:
+                handling.release()
+
+    _handle_stops(handle)
+
+
 def _handle_stops(handler: Any) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, handler)
