@@ -23,6 +23,7 @@ NEED_STORAGE: Final = (
     "speculative_algorithm",
     "radix_cache_backend",
     "enable_kv_cache_sharding",
+    "enable_unified_memory",
     "enable_hisparse",
     "enable_page_major_kv_layout",
     "enable_dsa_cache_layer_split",

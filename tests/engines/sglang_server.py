@@ -2,11 +2,20 @@
 
     python sglang_server.py OPTIONS
 
-SGLang starts its schedulers as processes that import this module again.
+SGLang starts its schedulers as processes that import this module again, which takes half a minute. With one thread they are
+forked instead: OpenMP's threads would not survive that.
 """
 
+import multiprocessing
+import os
 import sys
 
+import setproctitle
+
+# SGLang finds its schedulers by their titles. A forked one can set its own only if this comes before changes of the environment.
+setproctitle.getproctitle()
+
+# ruff: noqa: E402
 from sglang.launch_server import run_server
 from sglang.srt.disaggregation.nixl import conn
 from sglang.srt.plugins import load_plugins
@@ -18,5 +27,8 @@ import cpu_hicache  # noqa: F401 - makes the cache run on a CPU
 conn.normalize_kv_mem_kinds = conn._normalize_kv_mem_kinds = lambda _kinds, count: ["DRAM"] * count  # noqa: SLF001
 
 if __name__ == "__main__":
+    if os.environ.get("OMP_NUM_THREADS") == "1":
+        multiprocessing.set_start_method("fork", force=True)
+        multiprocessing.set_start_method = lambda *_args, **_kwargs: None
     load_plugins()
     run_server(prepare_server_args(sys.argv[1:]))

@@ -269,7 +269,8 @@ class Everything(Conversations):
         await_that("it is gone", lambda: self.in_memory(chat) == 0)
 
     def test_7_the_next_turn_is_prefetched_when_its_engine_is_gone(self):
-        chat = Messages()
+        # Else a full node may leave it to the device, which is about to be lost.
+        chat = Messages(cache_control={"type": "ephemeral"})
         chat.application = "moved"
         first = chat.ask()
         self.await_stored(chat, first)
@@ -363,6 +364,13 @@ class Sglang(Everything, unittest.TestCase):
             "chat_template": str(cls.root / "model/chat_template.jinja"),
             "sleep_on_idle": True,
         }
+        return SglangServer(cls.root / "model", log, address, "null", settings)
+
+
+class SglangAsHostTier(Everything, unittest.TestCase):
+    @classmethod
+    def start_server(cls, log: Path, address: str, weft: dict) -> Server:
+        settings = {"weft": weft, "chat_template": str(cls.root / "model/chat_template.jinja"), "sleep_on_idle": True}
         return SglangServer(cls.root / "model", log, address, "null", settings)
 
 

@@ -1,11 +1,17 @@
 """A real SGLang with weft as its host tier (`--weft`) responds as one without, and its node adds to its device."""
 
+import json
+import os
 import signal
 import subprocess
 import sys
+import tempfile
 import unittest
 from functools import partial
+from pathlib import Path
 from typing import ClassVar
+
+from weft_kv import sglang_flags
 
 import sglang_changes
 import tiny_model
@@ -191,7 +197,7 @@ from sglang.srt.server_args import prepare_server_args
 load_plugins()
 for line in sys.argv[1:]:
     try:
-        given = prepare_server_args(["--model-path", "dummy", *line.split()])
+        given = prepare_server_args(["--device=cpu", "--attention-backend=torch_native", *line.split()])
     except SystemExit:
         print("refused")
     else:
@@ -199,24 +205,53 @@ for line in sys.argv[1:]:
         print(linker["linker_extra_config"] if linker else given.hicache_storage_backend, given.page_size)
 """
 
+    @classmethod
+    def setUpClass(cls):
+        cls.root = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        tiny_model.make(cls.root / "model")
+
+    def chosen(self, lines: dict[str, str], **environment: str) -> str:
+        """Returns the log."""
+        command = [sys.executable, "-c", self.PROGRAM, *(f"--model-path={self.root}/model {line}" for line in lines)]
+        environment |= {"WEFT_SOCKET": str(self.root / "node.sock"), "HF_HUB_OFFLINE": "1"}
+        done = subprocess.run(command, capture_output=True, text=True, check=True, env=os.environ | environment)
+        self.assertEqual(dict(zip(lines, done.stdout.splitlines(), strict=True)), lines, done.stderr[-1000:])
+        return done.stderr
+
     def test_it_chooses_the_linker_where_that_works(self):
-        lines = {
-            "": "None None",
-            "--weft": "{} 64",
-            '--weft {"tenant":"a"} --page-size 32': "{'tenant': 'a'} 32",
-            "--weft --pp-size 2": "dynamic 64",
-            "--weft --enable-hierarchical-cache": "dynamic 64",
-            "--weft --disable-radix-cache": "None None",
-            "--weft tenant=a": "refused",
-        }
-        done = subprocess.run([sys.executable, "-c", self.PROGRAM, *lines], capture_output=True, text=True, check=True)
-        self.assertEqual(done.stdout.splitlines(), list(lines.values()), done.stderr)
+        log = self.chosen(
+            {
+                "": "None None",
+                "--weft": "{} 64",
+                '--weft {"tenant":"a"} --page-size 32': "{'tenant': 'a'} 32",
+                "--weft --pp-size 2": "dynamic 64",
+                "--weft --enable-hierarchical-cache": "dynamic 64",
+                "--weft --enable-prefill-weight-versions": "None None",
+                "--weft --disable-radix-cache": "None None",
+                "--weft --tp-size 0": "{} 64",
+                "--weft tenant=a": "refused",
+            }
+        )
         for text in (
             "because of --pp-size",
+            "would not start with it, because of its check: ",
             "no further storage with --disable-radix-cache",
             "expected nothing, or a JSON object",
         ):
-            self.assertIn(text, done.stderr)
+            self.assertIn(text, "\n".join(line for line in log.splitlines() if "weft" in line and "[--" not in line))
+
+    def test_a_model_with_which_sglang_refuses_a_linker_gets_the_storage_backend(self):
+        given = {"page_size": None, "pp_size": 1, "nnodes": 1, "kv_cache_dtype": "auto", "device": "cuda"}
+        with self.assertLogs("sglang.weft") as log:
+            chosen = sglang_flags.choose(given, {}, lambda added: "ERNIE" * ("enable_unified_cache_external_linker" in added))
+        self.assertEqual((chosen, "because of ERNIE" in log.output[0]), (sglang_flags.for_storage(given, {}), True))
+        for other in ({"device": "xpu"}, {"kv_cache_dtype": "nvfp4"}):
+            self.assertEqual(sglang_flags.choose(given | other, {}, lambda _added: ""), chosen)
+
+    def test_the_label_of_a_pod_does_the_same(self):
+        pod = json.dumps({"settings": {"tenant": "a"}, "container": 0, "drain_seconds": 0})
+        lines = {"": "{'tenant': 'a'} 64", '--weft {"tenant":"b"}': "{'tenant': 'b'} 64", "--pp-size 2": "dynamic 64"}
+        self.chosen(lines, WEFT_INJECTED=pod, WEFT_FIRST_PROCESS="1", WEFT_START_MARK=str(self.root / "mark"))
 
 
 if __name__ == "__main__":

@@ -20,9 +20,6 @@ CHATS = 3 * DEVICE // 2 // LONG
 class Tails(Linked):
     """The node has about as much memory as a device."""
 
-    def first_turns(self) -> list[list[int]]:
-        return [prompt(LONG + 1) for _ in range(CHATS)]
-
     def talk(self, engine: SglangProcess, prompts: list[list[int]]) -> list[dict]:
         return [engine.complete(text, 4, return_logprob=True) for text in prompts]
 
@@ -42,9 +39,9 @@ class Tails(Linked):
         self.assert_alike(got, expected)
         self.assertEqual([one["cached"] >= LONG for one in got], [True] * len(got))
 
-    def two_turns(self) -> tuple[list[list[int]], list[list[int]], list[dict]]:
+    def two_turns(self, chats: int = CHATS) -> tuple[list[list[int]], list[list[int]], list[dict]]:
         """Returns the prompts of both, and the responses to the second of an engine without a cache."""
-        plain, first = self.start(disable_radix_cache=True), self.first_turns()
+        plain, first = self.start(disable_radix_cache=True), [prompt(LONG + 1) for _ in range(chats)]
         second = self.next_turns(first, self.talk(plain, first))
         expected = self.talk(plain, second)
         plain.stop()
@@ -63,29 +60,37 @@ class Tails(Linked):
 
 class OneRank(Tails):
     few_tails: ClassVar[dict]
-    """Settings with which the device has room for the tails of only some of its prompts."""
+    """Settings with which the device has room for the latest tails of its chats, but not for earlier ones."""
 
     def test_tails_that_leave_the_device_before_their_pages_are_written_back(self):
-        first, second, expected = self.two_turns()
-        engine = self.engine(weft={"verify_share": 0, "model": "early"}, **self.few_tails)
+        first, second, expected = self.two_turns(18)
+        engine = self.engine(weft={"verify_share": 0, "model": "early"}, max_total_tokens=4 * DEVICE, **self.few_tails)
+        missed = partial(self.cluster.metric, 1, "weft_node_missed_write_backs_total")
+        before, longer = missed(), second
         self.talk(engine, first)
-        self.assert_hits(self.talk(engine, second), expected)
+        for _ in range(2):
+            longer = [text + prompt(LONG // 4) for text in longer]
+            longer = self.next_turns(longer, self.talk(engine, longer))
+        branches = self.talk(engine, second)
+        self.assert_alike(branches, expected)
+        self.assertEqual(missed(), before)
+        self.assertGreater(sum(one["cached"] >= LONG for one in branches), 0, "the node may have evicted some as unused")
 
     def test_responses_depend_on_the_loaded_tails(self):
-        first, second, expected = self.two_turns()
+        first, second, expected = self.two_turns(1)
         engine = self.engine(weft={"verify_share": 0, "model": "spoilt"}, changes=[sglang_changes.lose_tails])
-        self.talk(engine, first[:1])
+        self.talk(engine, first)
         engine.forget()
-        self.assertGreater(self.differences(self.talk(engine, second[:1]), expected[:1])[0], 10 * ROUNDING)
+        self.assertGreater(self.differences(self.talk(engine, second), expected)[0], 10 * ROUNDING)
 
 
 class Windows(OneRank, unittest.TestCase):
     model = WINDOWS
     memory = "4MiB"
-    few_tails: ClassVar[dict] = {"swa_full_tokens_ratio": 0.25, "chunked_prefill_size": 256}
+    few_tails: ClassVar[dict] = {"swa_full_tokens_ratio": 0.15, "chunked_prefill_size": 256}
 
     def test_a_shared_document_hits_from_its_third_question_on(self):
-        plain, engine = self.start(), self.engine(weft={"verify_share": 0, "model": "branches"})
+        plain, engine = self.start(), self.engine(weft={"verify_share": 0, "model": "branches", "write_back": False})
         for is_on_device in (True, False):
             with self.subTest(is_on_device=is_on_device):
                 document = prompt(LONG)
@@ -113,7 +118,7 @@ class Windows(OneRank, unittest.TestCase):
 class WindowsInTwoRanks(Tails, unittest.TestCase):
     model = WINDOWS
     memory = "4MiB"
-    split: ClassVar[dict] = {"tp_size": 2} | Windows.few_tails
+    split: ClassVar[dict] = {"tp_size": 2, "swa_full_tokens_ratio": 0.25, "chunked_prefill_size": 256}
 
 
 class States(OneRank, unittest.TestCase):
@@ -123,7 +128,7 @@ class States(OneRank, unittest.TestCase):
     memory = "16MiB"
     """A slot has at least 4 KiB."""
     split: ClassVar[dict] = {"page_size": 1, "max_mamba_cache_size": 64, "max_running_requests": 4}
-    few_tails: ClassVar[dict] = {"max_mamba_cache_size": 8, "max_running_requests": 2}
+    few_tails: ClassVar[dict] = {"mamba_max_states_per_path": 1}
 
     def await_cache(self, engine: SglangProcess, **request) -> None:
         def caches() -> bool:

@@ -73,7 +73,9 @@ def make(folder: Path, seed: int = 0, width: int = 128, layers: int = 2, window:
         model = recurrent(shape)
     elif family == "zaya":
         experts = {"num_experts": 2, "moe_intermediate_size": width, "router_hidden_size": 32}
-        model = ZayaForCausalLM(ZayaConfig(**{name: one for name, one in shape.items() if name != "intermediate_size"}, **experts))
+        model = ZayaForCausalLM(
+            ZayaConfig(**{name: one for name, one in shape.items() if name != "intermediate_size"}, **experts)
+        )
     elif window and family == "mellum":
         dense = {"mlp_layer_types": ["dense"] * layers}
         model = MellumForCausalLM(MellumConfig(**shape, sliding_window=window, layer_types=kinds, **dense))

@@ -99,8 +99,8 @@ def sglang_by_webhook_and_by_command() -> None:
 
 
 def sglang_that_fails_with_weft() -> None:
-    """Without that substitute, its hierarchical cache does not start on a CPU."""
-    apply(sglang("plain", SECOND, LABEL, "python3 -m sglang.launch_server"), "b")
+    """With this setting, weft is below SGLang's hierarchical cache, which does not start on a CPU without that substitute."""
+    apply(sglang("plain", SECOND, LABEL, 'python3 -m sglang.launch_server --weft {"harmless":["dtype"]}'), "b")
     (pod,) = settled("b", "plain")
     stock.ask(pod, 4)
     assert "the last starts with weft have failed" in stock.weft("status")

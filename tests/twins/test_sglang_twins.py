@@ -26,10 +26,10 @@ def play(engine, scenarios: list[Scenario], folder: Path, *, has_weft: bool) -> 
 
 
 class Sglang(unittest.TestCase):
-    def compare(self, **settings) -> None:
+    def compare(self, model: dict | None = None, **settings) -> None:
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         for seed in range(2):
-            tiny_model.make(folder / f"weights-{seed}", seed=seed)
+            tiny_model.make(folder / f"weights-{seed}", seed=seed, **model or {})
         # The other faults need weft's connector in the player's process.
         scenarios = [Scenario(seed, node_faults=("hang", "stutter", "kill", "heal"), hook_faults=0) for seed in SEEDS]
         # Which requests share a batch, and so their prefill, is left to chance here. Only the sum of all costs is compared.
@@ -55,6 +55,9 @@ class Sglang(unittest.TestCase):
 
     def test_as_host_tier_with_two_ranks(self):
         self.compare(is_linked=True, tp_size=2)
+
+    def test_as_host_tier_with_windows(self):
+        self.compare({"layers": 3, "window": 64, "family": "mellum"}, is_linked=True)
 
     def test_two_ranks(self):
         self.compare(tp_size=2)

@@ -1,7 +1,7 @@
 """The pages of SGLang's tree that the engine *backs*: the node may drop its copies, and gets them written back (docs/adr/0061).
 
-This is the first rank's table. Each rank finds the pages in its tree, by their names. Only windows and states can leave a node that
-stays, and SGLang tells nothing but their indices then.
+This is the first rank's table. Each rank finds the pages in its tree, by their names. Only windows and states can leave a node
+that stays, and SGLang tells nothing but their indices then.
 """
 
 from __future__ import annotations

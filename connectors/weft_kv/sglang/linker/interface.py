@@ -19,6 +19,7 @@ from weft_kv.sglang.linker.connection import Connection
 from weft_kv.sglang.linker.description import describe
 from weft_kv.sglang.linker.group import Group
 from weft_kv.sglang.linker.tier import Tier, Transfer
+from weft_kv.sglang.log import logger
 from weft_kv.sglang.scheduler import find_scheduler
 from weft_kv.sglang.unsupported import UnsupportedError
 
@@ -92,6 +93,7 @@ class WeftLinker(UnifiedCacheLinker):  # type: ignore[misc]  # SGLang has no typ
         if tier:
             tier.hand_over(STOP_SECONDS)
             tier.saves.close()
+            logger.info("weft: the write-back has ended")
         self._connection.close()
 
     def _prepare(self) -> None:

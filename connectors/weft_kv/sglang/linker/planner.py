@@ -101,7 +101,7 @@ class Planner:
             self.backed.budget.prefill_speed = rate * self._token_bytes
 
     def record_insert(self, request: Any, tails: list[TailPage]) -> None:
-        """A request has inserted pages, with these tails. Each is backed once, or a running request would bring cleared ones back."""
+        """A request has inserted pages and tails. Each is backed once, or a running request would bring cleared ones back."""
         if (prompt := _prompt_of(request)) is None:
             self._add_tails(None, tails)
             return

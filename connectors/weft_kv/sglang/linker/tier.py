@@ -161,12 +161,10 @@ class Tier:
 
     def _save_unoffered(self, request: Any, tails: list[TailPage]) -> None:
         """SGLang offers a node once, and not the checkpoint that it gets at a branch. Nothing keeps that for a later save."""
-        transfers = []
         for pool in self._tree.tails:
             if own := [one for one in tails if one.pool == pool and (pool, one.name) not in self._offered]:
-                transfers.append(Transfer(pool, [one.name for one in own], torch.cat([one.indices for one in own])))
-        if transfers:
-            self._save_of(request, transfers)()
+                transfer = Transfer(pool, [one.name for one in own], torch.cat([one.indices for one in own]))
+                self._save_of(request, [transfer])()
 
     def _save_of(self, request: Any, transfers: list[Transfer]) -> Callable[[], bool]:
         """Return the job that saves what a request has computed of these."""
@@ -206,7 +204,7 @@ class Tier:
         """Every page of a window, and every state, leaves the tree by this action."""
         if type(action).__name__ != "FreeComponentDeviceSlot" or not action.indices:
             return
-        freed = cache(lambda: self._copy(lambda rank: rank.pools[pool].pages_of(torch.cat(action.indices))) or [])
+        freed = cache(lambda: self._copy(lambda rank: rank.pools[pool].pages_of(self._tree.freed_by(pool, action))) or [])
         self._write_back(lambda planner: planner.backed.take_freed(pool, freed()) if planner.backed.has_tails else [], freed)
 
     def _before_message(self, message: Any, *_others: Any) -> None:

@@ -39,7 +39,9 @@ class Tree:
         self._cache = cache
         self._core = cache.tree_core
         self.page_size: int = cache.page_size
-        self.tails = {pool: cache.components[kind] for pool, kind in COMPONENTS.items() if pool != KV and kind in cache.components}
+        self.tails = {
+            pool: cache.components[kind] for pool, kind in COMPONENTS.items() if pool != KV and kind in cache.components
+        }
         """The components that have them, by their pools."""
 
     @property
@@ -113,6 +115,11 @@ class Tree:
                     found.append(TailPage(pool, names[-back], end - back, node, indices[len(indices) - back * size :][:size]))
             end -= len(names)
         return found[::-1]
+
+    def freed_by(self, pool: str, action: Any) -> torch.Tensor:
+        """Return the indices that an action is about to free in a tail's pool. It names a window by those of full attention."""
+        indices = torch.cat(action.indices)
+        return self.tails[pool]._translate_full_to_swa(indices) if pool == WINDOW else indices
 
     def find(self, pool: str, names: Collection[str], last: int) -> dict[str, int]:
         """Return the numbers of those of these pages that are on the path to a node."""
