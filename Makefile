@@ -4,6 +4,7 @@ CARGO ?= cargo
 # A workload to replay instead of the built-in one: make up TRACE=conversation.jsonl.zst
 TRACE ?=
 # `make up ENGINE=vllm` runs real engines instead of simulated ones. MODEL is their model, also for `make rivals`.
+# That and `make whole` also take ENGINE=sglang.
 ENGINE ?=
 MODEL ?=
 # Number of seeds of `make sim`, of `make whole`, or of `make twins` for each version; or a seed to replay, and the number of its steps: make sim SEED=17 STEPS=40
@@ -148,7 +149,7 @@ stage-crates:
 	$(call timed,crates,$(NEXTEST) nextest run --locked --workspace)
 
 stage-whole: versions-tools
-	$(call timed,whole,$(TEST_WHOLE))
+	$(call timed,whole,status=0; $(TEST_WHOLE) || status=1; $(TEST_WHOLE) --engine sglang --first 1 && exit $$status)
 
 stage-interleavings:
 	$(call timed,interleavings,$(CARGO) test --locked -p weft-index --features shuttle --lib interleaved)
@@ -189,8 +190,8 @@ models: setup versions-tools ## test identity, verification, healing and familie
 	$(WEFT_FOR_TESTS) --lib
 	$(TEST_MODELS) $(ARGS)
 
-whole: build versions-tools ## test weft as installed: agents on `vllm serve` behind the router, through an operator's weeks (SEEDS=…, or replay SEED=…; WHEEL=another release's)
-	@$(TEST_WHOLE) $(if $(SEED),--first $(SEED),--seeds $(SEEDS)) $(ARGS)
+whole: build versions-tools ## test weft as installed: agents on `vllm serve` behind the router, through an operator's weeks (ENGINE=sglang; SEEDS=…, or replay SEED=…; WHEEL=another release's)
+	@$(TEST_WHOLE) $(if $(ENGINE),--engine '$(ENGINE)') $(if $(SEED),--first $(SEED),--seeds $(SEEDS)) $(ARGS)
 
 twins: build versions-tools ## compare engines with weft and without under the same random calls and faults: vLLM's classes (SEEDS=…, or replay SEED=…), and whole engines
 	@status=0; $(if $(SEED),$(call twins_of_classes,1,$(SEED),0),$(call twins_of_classes,$(SEEDS),0,$(SEEDS)) \
@@ -443,7 +444,7 @@ $(LINTERS)/cargo-nextest/bin/cargo-nextest: | linters
 
 # What vLLM needs of Debian.
 engine-tools:
-	@[ "$(or $(ENGINE),vllm)" = vllm ] || [ "$(ENGINE) $(MAKECMDGOALS)" = "sglang rivals" ] || { echo "ENGINE is '$(ENGINE)': expected vllm, or nothing for simulated engines"; exit 1; }
+	@[ "$(or $(ENGINE),vllm)" = vllm ] || [ "$(ENGINE) $(filter-out rivals whole,$(MAKECMDGOALS))" = "sglang " ] || { echo "ENGINE is '$(ENGINE)': expected vllm, or nothing for simulated engines"; exit 1; }
 	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)
 	@# vLLM's kernels for CPUs link it.
 	@PATH=$$PATH:/sbin ldconfig -p | grep -q libnuma || $(call install,libnuma1)

@@ -37,6 +37,7 @@ CHECKS = [
     Check("up-vllm", "make up ENGINE=vllm", 10),
     target("tutorial", 10, NAMESPACES),
     target("whole", 60),
+    Check("whole-sglang", "make whole ENGINE=sglang", 40),
     target("engines", 90),
     target("models", 25),
     target("twins", 60),
@@ -69,6 +70,7 @@ CHECKS = [
     target("bench", 45),
     target("peers", 20, X86),
     target("rivals", 90, NAMESPACES),
+    Check("rivals-sglang", "make rivals ENGINE=sglang", 30, (NAMESPACES,)),
     target("soak", 120, ROOT),
 ]
 

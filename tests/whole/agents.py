@@ -26,11 +26,12 @@ def words(chance: random.Random, length: int) -> str:
 SYSTEM = words(random.Random(0), 200)
 
 
-def session(seed: str):
+def session(seed: str, *, streams_chats: bool):
     """Yields requests, and is sent their responses: a chat, or token IDs as in a trainer's rollout."""
     chance = random.Random(seed)
     is_chat = chance.random() < 0.5
-    manner = USUAL | ({"stream": True, "stream_options": {"include_usage": True}} if chance.random() < 0.7 else {})
+    is_streamed = chance.random() < 0.7 and (streams_chats or not is_chat)
+    manner = USUAL | ({"stream": True, "stream_options": {"include_usage": True}} if is_streamed else {})
     messages, prompt = [{"role": "system", "content": SYSTEM}], list(SYSTEM.encode())
     added, length = chance.randint(200, 700), 0
     while length < CONTEXT_TOKENS - 300:
@@ -42,14 +43,15 @@ def session(seed: str):
         added, length = chance.randint(5, 100), response.usage["total_tokens"]
 
 
-def agent(seed: str):
+def agent(seed: str, *, streams_chats: bool):
     for number in itertools.count():
-        yield from session(f"{seed} {number}")
+        yield from session(f"{seed} {number}", streams_chats=streams_chats)
 
 
 class Agents:
-    def __init__(self, url: str, seed: int) -> None:
+    def __init__(self, url: str, seed: int, *, streams_chats: bool) -> None:
         self.responses: list[Response] = []
+        self._streams_chats = streams_chats
         self._url = url
         self._is_over = threading.Event()
         self._gate = threading.Lock()
@@ -73,7 +75,8 @@ class Agents:
 
     def _run(self, seed: str) -> None:
         chance = random.Random(seed)
-        requests = {one: next(one) for one in (agent(f"{seed} {number}") for number in range(SESSIONS_EACH))}
+        agents = [agent(f"{seed} {number}", streams_chats=self._streams_chats) for number in range(SESSIONS_EACH)]
+        requests = {one: next(one) for one in agents}
         while not self._is_over.is_set():
             with self._gate:
                 turn = chance.choice(list(requests))

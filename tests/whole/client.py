@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 PATIENCE = 120
 """Seconds without a byte after which a request hangs."""
 HANGS = "it hangs"
+ADMIN_KEY = "operator"
+"""SGLang refuses an operator's calls unless it has one."""
 
 
 @dataclass
@@ -21,8 +23,8 @@ class Response:
     error: str = ""
     text: str = ""
     tokens: list[int] = field(default_factory=list)
-    logprobs: list[dict[str, float]] = field(default_factory=list)
-    """Of the likeliest tokens at each position."""
+    logprobs: list[list[float]] = field(default_factory=list)
+    """Of the likeliest tokens at each position. SGLang gives one for two tokens that have the same text."""
     finish_reason: str | None = None
     usage: dict = field(default_factory=dict)
 
@@ -39,21 +41,22 @@ class Response:
         self.usage = part.get("usage") or self.usage
         for choice in part.get("choices", ()):
             self.text += choice.get("text") or choice.get("delta", choice.get("message", {})).get("content") or ""
-            self.tokens += choice.get("token_ids") or ()
+            self.tokens += choice.get("token_ids") or choice.get("response_token_ids") or ()
             self.finish_reason = choice.get("finish_reason") or self.finish_reason
             logprobs = choice.get("logprobs") or {}
-            self.logprobs += logprobs.get("top_logprobs") or ()
-            self.logprobs += [{one["token"]: one["logprob"] for one in at["top_logprobs"]} for at in logprobs.get("content", ())]
+            self.logprobs += [sorted(at.values(), reverse=True) for at in logprobs.get("top_logprobs") or ()]
+            self.logprobs += [[one["logprob"] for one in at["top_logprobs"]] for at in logprobs.get("content") or ()]
 
 
-def post(url: str, body: dict):
-    request = urllib.request.Request(url, json.dumps(body).encode(), {"content-type": "application/json"})
+def post(url: str, body: dict, **headers: str):
+    request = urllib.request.Request(url, json.dumps(body).encode(), {"content-type": "application/json"} | headers)
     return urllib.request.urlopen(request, timeout=PATIENCE)
 
 
 def call(url: str, **body):
-    with post(url, body) as got:
-        return json.loads(got.read() or "null")
+    """As the operator. Returns the response if it is JSON."""
+    with post(url, body, authorization=f"Bearer {ADMIN_KEY}") as got:
+        return json.load(got) if got.headers.get_content_type() == "application/json" else None
 
 
 def ask(url: str, request: dict) -> Response:

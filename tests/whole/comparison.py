@@ -4,7 +4,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from client import HANGS, Response, ask
-from installation import QUEUED_MAX, Installation
+from engines import QUEUED_MAX
+from installation import Installation
 from week import Week
 
 ROUNDING = 0.01
@@ -14,7 +15,7 @@ ROUNDING = 0.01
 def faults(installation: Installation, week: Week, responses: list[Response]) -> Iterator[str]:
     differences = {at: [] for at, one in enumerate(responses) if one.tokens or one.is_whole}
     for version in (1, 0):
-        installation.load_weights(installation.reference, version)
+        installation.reference.load_weights(installation.weights[version])
         due = [at for at in differences if version in week.versions_of(responses[at])]
         with ThreadPoolExecutor(QUEUED_MAX // 2) as pool:
             expected = pool.map(lambda at: ask(installation.reference.url, responses[at].request), due)
@@ -33,11 +34,10 @@ def difference(got: Response, expected: Response) -> str:
     if len(got.logprobs) != len(got.tokens):
         return f"{len(got.logprobs)} logprobs for {len(got.tokens)} tokens"
     for at, (ours, theirs) in enumerate(zip(got.logprobs, expected.logprobs, strict=False)):
-        # Two tokens may be about equally likely, also the second and the third.
-        if any(abs(logprob - theirs.get(token, min(theirs.values()))) > ROUNDING for token, logprob in ours.items()):
+        if any(abs(one - other) > ROUNDING for one, other in zip(ours, theirs, strict=False)):
             return f"logprobs of token {at}: {ours}, expected {theirs}"
         if got.tokens[at] != expected.tokens[at]:
-            is_tie = max(theirs.values()) - min(theirs.values()) < 2 * ROUNDING
+            is_tie = max(theirs) - min(theirs) < 2 * ROUNDING
             return "" if is_tie else f"tokens {got.tokens}, expected {expected.tokens}"
     ours, theirs = (
         (one.text, one.tokens, one.finish_reason, one.usage.get("prompt_tokens"), one.usage.get("completion_tokens"))

@@ -4,12 +4,12 @@ import contextlib
 import http.client
 import json
 import math
-import os
 import random
 import signal
 import time
 import urllib.request
 from collections import Counter
+from collections.abc import Callable
 from typing import NamedTuple
 
 from engine import READY_SECONDS
@@ -19,12 +19,12 @@ from script import step
 from testbed import HOSTS
 
 from agents import USUAL, Agents
-from client import PATIENCE, Response, ask, call
-from installation import QUEUED_MAX, Installation
+from client import PATIENCE, Response, ask
+from engines import CTRL_C, KUBERNETES, QUEUED_MAX, SYSTEMD, Vllm
+from installation import Installation
 
 TURNS_BETWEEN = 24
-STOPS = (os.killpg, signal.SIGTERM), (os.kill, signal.SIGTERM), (os.killpg, signal.SIGINT)
-"""How systemd, Kubernetes and Ctrl-C stop an engine."""
+STOPS = SYSTEMD, KUBERNETES, CTRL_C
 NODE_COUNTS = {
     "tokens loaded from memory": 'weft_node_loaded_tokens_total{model="tiny",source="host"}',
     "from drives": 'weft_node_loaded_tokens_total{model="tiny",source="disk"}',
@@ -52,21 +52,22 @@ class Week:
         self._seed = seed
         self._chance = random.Random(seed)
         self.aborts: list[Span] = []
-        """When the operator has had vLLM end requests."""
+        """When the operator has had an engine end requests."""
         self.updates: list[tuple[Span, int]] = []
         """When engines have loaded weights, and which."""
         self.counts = Counter()
 
     def play(self) -> None:
         events = [(event, host) for event in (self.reset, self.pause, self.sleep) for host in HOSTS]
-        once = self.new_weights, self.rollout, self.restart_node, self.lose_leader, self.clear_node, self.clear_chat, self.refuse
+        once = self.new_weights, self.rollout, self.restart_node, self.lose_leader, self.clear_node, self.clear_chat
+        once += (self.refuse,) if self._installation.kind is Vllm else ()
         events += [(event, self._chance.choice(HOSTS)) for event in once]
         self._chance.shuffle(events)
         for host in HOSTS:
             self.counts.subtract(self._counts_of(host))
         self._agents.await_turns(4 * TURNS_BETWEEN)
         for event, host in events:
-            self.counts["requests seen waiting"] += metric(self._engines[host].url, "vllm:num_requests_waiting")
+            self.counts["requests seen waiting"] += metric(self._engines[host].url, self._engines[host].waiting)
             step(f"seed {self._seed}, request {len(self._agents.responses)}: {event.__name__}, host {host}")
             event(host)
             self._agents.await_turns(TURNS_BETWEEN)
@@ -80,42 +81,42 @@ class Week:
         return {before, *(version for span, version in own if span.touches(response))}
 
     def reset(self, host: int) -> None:
-        # Running requests make vLLM refuse this one.
-        call(f"{self._engines[host].url}/reset_prefix_cache")
-        assert call(f"{self._engines[host].url}/reset_prefix_cache?reset_running_requests=true")["success"]
+        self._engines[host].reset()
 
     def pause(self, host: int) -> None:
-        self._halt(host, f"pause?clear_cache={self._chance.choice(('true', 'false'))}", "resume")
+        self._halt(host, lambda mode: self._engines[host].pause(mode, self._chance), self._engines[host].resume)
 
     def sleep(self, host: int) -> None:
-        self._halt(host, "sleep?level=1", "wake_up")
+        self._halt(host, self._engines[host].sleep, self._engines[host].wake)
 
     def new_weights(self, first: int) -> None:
         """One engine after the other gets them, and then they are rolled back."""
         for version in (1, 0):
             for host in sorted(HOSTS, key=lambda host: host != first):
                 engine, began = self._engines[host], time.monotonic()
-                self._installation.load_weights(engine, version)
+                engine.load_weights(self._installation.weights[version])
                 self.updates.append((Span(engine.name, began, time.monotonic()), version))
                 self._agents.await_turns(TURNS_BETWEEN)
 
     def rollout(self, host: int) -> None:
         engine = self._engines[host]
-        kill, number = STOPS[self._seed % len(STOPS)]
+        kill, number = stop = STOPS[self._seed % len(STOPS)]
         with self._aborting(host):
             kill(engine.pid, number)
             # A router's probe may come at any moment.
             with contextlib.suppress(OSError, http.client.HTTPException):
-                while True:
-                    urllib.request.urlopen(f"{engine.url}/is_sleeping", timeout=PATIENCE).close()
+                until = time.monotonic() + PATIENCE
+                while time.monotonic() < until:
+                    urllib.request.urlopen(f"{engine.url}/{engine.probe}", timeout=PATIENCE).close()
             engine.wait(PATIENCE)
             engine.kill()
-        assert "the write-back has ended" in engine.output(), f"{engine.name} had no time to write its blocks back"
+        if stop in engine.orderly_stops:
+            assert "the write-back has ended" in engine.output(), f"{engine.name} had no time to write its blocks back"
         engine.start()
         self._agents.await_turns(2 * TURNS_BETWEEN)
-        # Under load, vLLM's imports would take half of the week.
+        # Under load, its imports would take half of the week.
         with self._agents.resting():
-            engine.wait_until(lambda: "Starting to load model" in engine.output(), READY_SECONDS)
+            engine.wait_until(lambda: engine.loading in engine.output(), READY_SECONDS)
         engine.wait_until_ready()
         self._weft.router.await_engines(len(HOSTS))
 
@@ -150,12 +151,12 @@ class Week:
             assert error.startswith("503"), error
             assert "full" not in self._weft.router.states(), "engines are blamed for a request that all refuse"
 
-    def _halt(self, host: int, begin: str, end: str) -> None:
-        mode = self._chance.choice(("abort", "keep", "wait"))
+    def _halt(self, host: int, begin: Callable[[str], None], end: Callable[[], None]) -> None:
+        mode = self._chance.choice(self._engines[host].modes)
         with self._aborting(host) if mode == "abort" else contextlib.nullcontext():
-            call(f"{self._engines[host].url}/{begin}&mode={mode}")
+            begin(mode)
         time.sleep(self._chance.uniform(0, 3))
-        call(f"{self._engines[host].url}/{end}")
+        end()
 
     @contextlib.contextmanager
     def _aborting(self, host: int):
