@@ -117,7 +117,9 @@ else
 	@$(call real,$(BUILT)/debug,up)
 endif
 
-rivals: $(if $(filter sglang,$(ENGINE)),versions-tools,engine-tools) fault-tools $(if $(PROGRAMS),,release) ## replay agents on real engines, alone and with weft, vLLM's offloading and LMCache (ENGINE=sglang: and its HiCache; TRACE=…; MODEL=…; ARGS='--only weft'; PROGRAMS=folder of built ones)
+rivals: $(if $(filter sglang,$(ENGINE)),versions-tools,engine-tools) fault-tools $(if $(PROGRAMS),,release) ## replay agents on real engines, alone and with weft, vLLM's offloading and LMCache (ENGINE=sglang: its HiCache and Mooncake Store; TRACE=…; MODEL=…; ARGS='--only weft'; PROGRAMS=folder of built ones)
+	@# Mooncake links the RDMA libraries, even if it only uses TCP.
+	@[ "$(ENGINE)" != sglang ] || PATH=$$PATH:/sbin ldconfig -p | grep -q liburing || $(call install,libibverbs1 librdmacm1 liburing2 libcurl4)
 	@$(call real,$(or $(PROGRAMS),$(dir $(RELEASED))),rivals) $(if $(ENGINE),--engine '$(ENGINE)') $(if $(TRACE),--trace '$(TRACE)')
 
 report: engine-tools build ## check `weft report` against real engines: their counters, a run without nodes, and other sizes of memory (ARGS='--seed 1')

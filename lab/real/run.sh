@@ -19,6 +19,11 @@ if [ "$SCRIPT" = rivals ]; then
         python $PIP --quiet --no-warn-conflicts py-rattler==0.30.0
         python "$TESTS/chart/from_conda_forge.py" valkey-server==9.1.0 "$ENGINES/valkey"
     }
+    # In a folder of its own: engines change their behaviour if they can import it.
+    export MOONCAKE_PACKAGE="$ENGINES/mooncake"
+    case " $* " in *" --engine sglang "*)
+        [ -d "$MOONCAKE_PACKAGE" ] || python $PIP --quiet --no-deps --target "$MOONCAKE_PACKAGE" mooncake-transfer-engine-non-cuda==0.3.13.post1
+    esac
 fi
 
 "$TESTS/engines/package.sh" "$BUILT" "$ENGINES/package-$SCRIPT"

@@ -67,8 +67,8 @@ SITUATIONS = {
 WITH_SGLANG = {
     name: replace(SITUATIONS[name], arms=arms)
     for name, arms in {
-        "equal": ("sglang", "hicache", "sglang-storage", "sglang-nodes", "sglang-weft"),
-        "larger": ("hicache", "sglang-nodes"),
-        "equal-disturbed": ("hicache", "sglang-nodes"),
+        "equal": ("sglang", "hicache", "mooncake", "sglang-storage", "sglang-nodes", "sglang-weft"),
+        "larger": ("hicache", "mooncake", "sglang-nodes"),
+        "equal-disturbed": ("hicache", "mooncake", "sglang-nodes"),
     }.items()
 }

@@ -69,6 +69,19 @@ def copy(src_layers, dst_layers, src_indices, dst_indices, page_size):  # noqa: 
         target[dst_indices] = source[src_indices]
 
 
+def copy_to_pages(src_ptrs, dst_ptrs, src_indices, dst_indices, page_size):
+    """Copies the keys and then the values of all layers to a host pool with the layout `page_first_direct`."""
+    for number, source in enumerate(src_ptrs):
+        part, layer = divmod(number, len(src_ptrs) // len(dst_ptrs))
+        dst_ptrs[part][dst_indices // page_size, layer, dst_indices % page_size] = source[src_indices]
+
+
+def copy_from_pages(src_ptrs, dst_ptrs, src_indices, dst_indices, layer_id, page_size):  # noqa: PLR0913
+    """Copies one layer back."""
+    for source, target in zip(src_ptrs, dst_ptrs, strict=True):
+        target[dst_indices] = source[src_indices // page_size, layer_id, src_indices % page_size]
+
+
 def with_windows(attend):
     """Makes attention read the separate pool of layers with a sliding window. SGLang's backend for CPUs reads the pool of the
     other layers."""
@@ -93,5 +106,7 @@ for module in (base, common, mha):
         if hasattr(module, name):
             setattr(module, name, lambda *_args, **_kwargs: None)
 mha.transfer_kv_direct = copy
+mha.transfer_kv_all_layer_direct_lf_pf = copy_to_pages
+mha.transfer_kv_per_layer_direct_pf_lf = copy_from_pages
 for name in ("_run_sdpa_forward_extend", "_run_sdpa_forward_decode"):
     setattr(TorchNativeAttnBackend, name, with_windows(getattr(TorchNativeAttnBackend, name)))
