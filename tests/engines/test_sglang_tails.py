@@ -121,6 +121,17 @@ class WindowsInTwoRanks(Tails, unittest.TestCase):
     split: ClassVar[dict] = {"tp_size": 2, "swa_full_tokens_ratio": 0.25, "chunked_prefill_size": 256}
 
 
+class WindowsWithOverlappedSteps(Tails, unittest.TestCase):
+    model = WINDOWS
+    memory = "4MiB"
+    split: ClassVar[dict] = {"disable_overlap_schedule": False}
+
+    def start(self, model: str = "model", **settings) -> SglangProcess:
+        engine = super().start(model, **settings)
+        self.assertFalse(engine.get_server_info()["disable_overlap_schedule"])
+        return engine
+
+
 class States(OneRank, unittest.TestCase):
     """On a CPU, SGLang keeps states only with pages of one token."""
 

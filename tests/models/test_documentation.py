@@ -17,10 +17,12 @@ COLUMNS += ["router, pins, retention, quotas, disk, bucket, `drain`"]
 SGLANG = [
     ("Llama", "full attention", "whole", "class Full("),
     ("Mellum", "windows", "whole", "class Tails("),
+    ("ZAYA1", "recurrent states", "whole", "class States("),
     ("Llama in a pipeline", "unequal stages", "whole", "class Pipeline("),
     ("Llama on two hosts", "full attention", "whole", "class Hosts("),
     ("any with a draft model", "draft pool", "classes", "test_a_draft_model("),
     ("Kimi-Linear", "latent attention, states", "classes", "test_states_of_each_rank_beside_mla("),
+    ("GLM-5, DeepSeek V3.2", "sparse attention", "classes", "test_sparse_attention_has_its_index_in_the_block("),
     ("DeepSeek V4", "compressed sparse attention, windows", "classes", "test_deepseek_v4("),
 ]
 """Model, cache, what runs, and the test that shows it."""
