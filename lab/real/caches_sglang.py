@@ -51,7 +51,7 @@ class HiCache(Sglang):
 class Mooncake(HiCache):
     """Mooncake Store below SGLang's host cache, which gets a fifth of the memory. The rest outlives the engines.
 
-    That pool is a mere buffer, which does better than one that writes through. With `write_back`, SGLang 1.0.1 runs out of memory.
+    That pool is a mere buffer, which beats one that writes through. With `write_back`, SGLang 1.0.1 runs out of memory.
     """
 
     title = "Mooncake Store"

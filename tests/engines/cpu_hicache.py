@@ -76,7 +76,7 @@ def copy_to_pages(src_ptrs, dst_ptrs, src_indices, dst_indices, page_size):
         dst_ptrs[part][dst_indices // page_size, layer, dst_indices % page_size] = source[src_indices]
 
 
-def copy_from_pages(src_ptrs, dst_ptrs, src_indices, dst_indices, layer_id, page_size):  # noqa: PLR0913
+def copy_from_pages(src_ptrs, dst_ptrs, src_indices, dst_indices, layer_id, page_size):
     """Copies one layer back."""
     for source, target in zip(src_ptrs, dst_ptrs, strict=True):
         target[dst_indices] = source[src_indices // page_size, layer_id, src_indices % page_size]

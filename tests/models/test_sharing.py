@@ -47,6 +47,16 @@ class Sharing(Fleet):
         two = self.start(model, node=2, variables=pod(2) | spelt_out, trust_remote_code=True, kv_cache_dtype="auto")
         return self.attached(one), self.attached(two)
 
+    def test_a_consumer_loads_and_stores_nothing(self):
+        def consumer(settings: dict) -> dict:
+            return {"kv_transfer_config": connector(settings)["kv_transfer_config"] | {"kv_role": "kv_consumer"}}
+
+        canary, other = self.engine(how=consumer), self.engine()
+        stored = self.cluster.metric(1, "weft_node_stored_blocks_total")
+        self.assertEqual([canary.ask_anew(ids(2)).cached for _ in range(2)], [0, 0])
+        self.assertEqual(self.cluster.metric(1, "weft_node_stored_blocks_total"), stored)
+        self.shares(other, canary)
+
     def test_replicas_in_pods_of_their_own(self):
         self.shares(*self.replicas("llama"))
 

@@ -77,9 +77,10 @@ def _attach(core: Core, config: VllmConfig, cache: KvCache, settings: Settings) 
     plan, contracts = derive(config, cache.groups, core.on_ranks(describe_cache), settings)
     contract = Contract(**contracts[host_of(config, settings)])
     device_blocks = (len(cache.pages) - 1) // max(1, sum(plan.sections[0].pages.values())) if cache.caches_prefixes else 0
+    only_loads = config.kv_transfer_config.kv_role == "kv_consumer"
     try:
         core.on_ranks(attach_rank, plan, contracts, settings.endpoint)
-        origins = Origins(core, settings, contract, data_rank, device_blocks=device_blocks)
+        origins = Origins(core, settings, contract, data_rank, device_blocks=device_blocks, only_loads=only_loads)
     except Exception:
         core.on_ranks(detach_rank)
         raise

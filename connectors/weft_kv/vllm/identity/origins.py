@@ -46,12 +46,14 @@ class Origins:
         *,
         offloads: bool = False,
         device_blocks: int = 0,
+        only_loads: bool = False,
     ) -> None:
         """``offloads``: vLLM also has a cache in host memory, which it empties only together with external caches."""
         self._core = core
         self._settings = settings
         self._contract = contract
         self._offloads = offloads
+        self._only_loads = only_loads
         self._is_clearing = False
         self._is_pausing = False
         self._weights = Weights(core, settings)
@@ -125,9 +127,14 @@ class Origins:
         has_adapter = lora is None or self._adapters.checksums.get(lora.lora_int_id, origin.adapter) == origin.adapter
         return has_adapter and self._weights.is_known and origin.revision == self._weights.revision.digest
 
+    @property
+    def may_store(self) -> bool:
+        """Whether the engine stores what it computes."""
+        return not self._only_loads and self.verifier.may_store
+
     def is_current(self, origin: Origin) -> bool:
         """Whether cached KV of this origin may be saved. A call that puts the weights in doubt may have discarded it, too."""
-        return self._weights.is_known and origin.revision == self._weights.revision.digest and self.verifier.may_store
+        return self._weights.is_known and origin.revision == self._weights.revision.digest and self.may_store
 
     def admit(self, request: Request, origin: Origin, *, has_own_hit: bool) -> bool:
         """A request gets blocks in the engine's cache. Returns whether they are certain to be of its origin."""

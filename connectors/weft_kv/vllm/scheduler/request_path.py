@@ -85,7 +85,7 @@ class RequestPath:
         progress, size = tracked.progress, self.plan.block_tokens
         if progress.withheld and tracked.prefix is not None:
             self.saves.compare_withheld(tracked.prefix, progress, tracked.prefix.complete(tokens.stop))
-        if not self.origins.verifier.may_store or (prefix := self.hits.prefixes.of(tracked)) is None:
+        if not self.origins.may_store or (prefix := self.hits.prefixes.of(tracked)) is None:
             return (tokens.stop // size + 1) * size
         complete_blocks = prefix.complete(tokens.stop)
         if not progress.has_run:
@@ -108,6 +108,6 @@ class RequestPath:
             has_own_hit = tracked.local_tokens > 0 or not self.plan.is_divisible
             tracked.is_cacheable = self.origins.admit(tracked.request, tracked.origin, has_own_hit=has_own_hit)
         if tracked.announcement is None and (prefix := self.hits.prefixes.of(tracked)) is not None:
-            is_saved = tracked.is_cacheable and self.origins.verifier.may_store
+            is_saved = tracked.is_cacheable and self.origins.may_store
             tracked.announcement = Announcement.of_prompt(self.origins.client, prefix, is_saved=is_saved)
         tracked.progress.fills_gap |= tracked.announcement is not None
