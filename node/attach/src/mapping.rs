@@ -23,6 +23,9 @@ const HUGE_PAGE: usize = REGION_ALIGN as usize;
 /// Size of the smallest page on x86-64 and aarch64.
 const PAGE: usize = 4096;
 
+/// Size of the largest one that is no huge page. Grace hosts often have it.
+const PAGE_MAX: usize = 1 << 16;
+
 /// A shared mapping of a memfd.
 #[derive(Debug)]
 pub(crate) struct Mapping {
@@ -95,9 +98,10 @@ impl Mapping {
         unsafe { madvise(range.as_ptr().cast::<c_void>(), len, advice) }
     }
 
-    /// Whether all pages of a range are in memory. `offset` is a multiple of the page size. Reserved huge pages count
-    /// only if this process has touched them.
+    /// Whether all pages of a range are in memory, and those before it up to a multiple of [`PAGE_MAX`]: the kernel
+    /// refuses an address within a page. Reserved huge pages count only if this process has touched them.
     pub(crate) fn is_resident(&self, offset: usize, len: usize) -> bool {
+        let (offset, len) = (offset - offset % PAGE_MAX, len + offset % PAGE_MAX);
         let range = self.range(offset, len);
         // Where pages are larger than the smallest, the kernel leaves the end as it is.
         let mut pages = vec![1_u8; len.div_ceil(PAGE)];
@@ -184,5 +188,25 @@ impl Drop for Mapping {
         // SAFETY: this value owns the mapping, and slices borrow from it, so that none is left.
         let unmapped = unsafe { munmap(self.base.as_ptr().cast(), self.len) };
         debug_assert_eq!(unmapped, Ok(()), "a whole mapping can always be unmapped");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd;
+
+    use rustix::fs::{MemfdFlags, ftruncate, memfd_create};
+
+    use super::*;
+
+    #[test]
+    fn a_range_that_begins_within_a_page_is_resident_once_it_is_populated() {
+        let memfd = memfd_create("weft-test", MemfdFlags::CLOEXEC).unwrap();
+        ftruncate(&memfd, 2 * REGION_ALIGN).unwrap();
+        let mapping = Mapping::new(memfd.as_fd(), 2 * HUGE_PAGE, true).unwrap();
+        // SAFETY: nobody else has this memory.
+        unsafe { mapping.slice_mut(0, HUGE_PAGE) }.fill(1);
+        let is_resident = |offset| mapping.is_resident(offset + 100, PAGE_MAX);
+        assert_eq!([0, PAGE_MAX, HUGE_PAGE - PAGE_MAX].map(is_resident), [true, true, false]);
     }
 }

@@ -13,7 +13,9 @@ pub(super) fn tightest() -> Option<(ByteSize, PathBuf)> {
 /// Bytes of the host's reserved huge pages that this process may use. Regions use them where they fit, which does not
 /// count towards the limits above. A pod that did not request any may not use them.
 pub(super) fn huge_pages() -> u64 {
-    let there = huge_pages_of(&read_to_string("/proc/meminfo").unwrap_or_default());
+    // `/proc/meminfo` has only those of the default size, which is 512 MiB where pages have 64 KiB.
+    let there =
+        huge_pages_of(&read_to_string("/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages").unwrap_or_default());
     let allowed = tightest_in("hugetlb", ["hugetlb.2MB.max", "hugetlb.2MB.limit_in_bytes"]);
     allowed.map_or(there, |(allowed, _)| there.min(allowed.bytes()))
 }
@@ -22,12 +24,8 @@ fn tightest_in(controller: &str, files: [&str; 2]) -> Option<(ByteSize, PathBuf)
     tightest_of(&read_to_string("/proc/self/cgroup").ok()?, Path::new("/sys/fs/cgroup"), controller, files)
 }
 
-fn huge_pages_of(meminfo: &str) -> u64 {
-    let number = |name| {
-        let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
-        line.split_whitespace().next()?.parse::<u64>().ok()
-    };
-    number("HugePages_Total:").unwrap_or(0) * number("Hugepagesize:").unwrap_or(0) * 1024
+fn huge_pages_of(count: &str) -> u64 {
+    count.trim().parse::<u64>().unwrap_or(0).saturating_mul(2 << 20)
 }
 
 /// `ours` is `/proc/self/cgroup`, with a line for each hierarchy: `number:controllers:path`. That of version 2 names no
@@ -84,8 +82,6 @@ mod tests {
 
     #[test]
     fn reserved_huge_pages_are_counted_in_bytes() {
-        let meminfo =
-            "MemTotal: 24 kB\nHugePages_Total:      16\nHugePages_Free:        3\nHugepagesize:       2048 kB\n";
-        assert_eq!([huge_pages_of(meminfo), huge_pages_of("")], [32 << 20, 0]);
+        assert_eq!([huge_pages_of("16\n"), huge_pages_of("")], [32 << 20, 0]);
     }
 }
