@@ -16,7 +16,7 @@ from sglang.srt.mem_cache import memory_pool
 from sglang.srt.mem_cache.deepseek_v4_memory_pool import DeepSeekV4TokenToKVPool
 from sglang.srt.mem_cache.hicache_storage import HiCacheStorageConfig
 from sglang.srt.mem_cache.unified_cache.component_type import ComponentType
-from sglang.srt.runtime_context import get_parallel
+from sglang.srt.runtime_context import get_parallel, reset_context
 from sglang.srt.server_args import ServerArgs, set_global_server_args_for_scheduler
 from weft_kv.settings import Settings
 from weft_kv.sglang.engine import Engine
@@ -125,6 +125,7 @@ class DevicePools(SglangFixture, unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
+        cls.addClassCleanup(reset_context)
         set_global_server_args_for_scheduler(ServerArgs(model_path="dummy", device="cpu", page_size=PAGE))
 
     def ranks(self, node: int, make: Callable, size: int, model: torch.nn.Module) -> tuple[list[Rank], Scope]:

@@ -37,6 +37,7 @@ class Vllm(engine.Engine):
     streams_chats = True
     hides_verification = True
     """Whether verified tokens are computed by requests of their own."""
+    aborts_for_weights = False
     orderly_stops = (SYSTEMD, KUBERNETES, CTRL_C)
     """Those in which it writes back."""
 
@@ -89,6 +90,8 @@ class Sglang(SglangEngine):
     streams_chats = False
     """Its streams of chats have no token IDs."""
     hides_verification = False
+    aborts_for_weights = True
+    """Unless it is paused, it may count a finished request as running, and then keeps the KV of the old weights."""
     orderly_stops = (KUBERNETES,)
 
     def __init__(self, testbed: Testbed, host: int, logs: Path, place: dict[str, str] | None) -> None:
@@ -119,7 +122,9 @@ class Sglang(SglangEngine):
         self.resume()
 
     def load_weights(self, folder: Path) -> None:
+        call(f"{self.url}/pause_generation", mode="abort")
         assert call(f"{self.url}/update_weights_from_disk", model_path=str(folder))["success"]
+        self.resume()
 
     def has_all_pages(self) -> bool:
         """An idle SGLang that lacks a page ends, and one with a held page refuses the flush."""

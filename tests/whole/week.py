@@ -94,7 +94,8 @@ class Week:
         for version in (1, 0):
             for host in sorted(HOSTS, key=lambda host: host != first):
                 engine, began = self._engines[host], time.monotonic()
-                engine.load_weights(self._installation.weights[version])
+                with self._aborting(host) if engine.aborts_for_weights else contextlib.nullcontext():
+                    engine.load_weights(self._installation.weights[version])
                 self.updates.append((Span(engine.name, began, time.monotonic()), version))
                 self._agents.await_turns(TURNS_BETWEEN)
 
