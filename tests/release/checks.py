@@ -57,6 +57,7 @@ CHECKS = [
     target("dynamo", 20, NAMESPACES),
     target("network", 5, ROOT),
     target("rdma", 20, X86),
+    target("arm64", 30, X86),
     target("sanitize", 40),
     target("fuzz", 60),
     target("deny", 1),

@@ -24,11 +24,11 @@ impl PrefillMetrics {
         for (labels, tally) in self.ledger.lock().totals() {
             for source in Source::ALL.into_iter().filter(|source| !matches!(source, Source::Cache | Source::Unknown)) {
                 self.tokens
-                    .with_label_values(&[&labels.model, &labels.tenant, source.as_str()])
+                    .with_label_values(&[labels.model.as_str(), &labels.tenant, source.as_str()])
                     .inc_by(tally.from(source));
             }
             for (kind, seconds) in [("saved", tally.saved_seconds), ("load", tally.load_seconds)] {
-                self.seconds.with_label_values(&[&labels.model, &labels.tenant, kind]).inc_by(seconds);
+                self.seconds.with_label_values(&[labels.model.as_str(), &labels.tenant, kind]).inc_by(seconds);
             }
         }
     }

@@ -31,17 +31,19 @@ impl PrefillMetrics {
         for (Labels { model, tenant, application }, tally) in &rows {
             for source in Source::ALL {
                 self.tokens
-                    .with_label_values(&[model, tenant, application, source.as_str()])
+                    .with_label_values(&[model.as_str(), tenant, application, source.as_str()])
                     .inc_by(tally.from(source));
             }
             let others =
                 Reason::ALL.into_iter().filter(|it| *it != Reason::Client).map(|it| (it, "", tally.because(it)));
             let breaks = tally.breaks.iter().map(|it| (Reason::Client, it.change.as_str(), it.tokens));
             for (reason, change, tokens) in others.chain(breaks) {
-                self.computed.with_label_values(&[model, tenant, application, reason.as_str(), change]).inc_by(tokens);
+                self.computed
+                    .with_label_values(&[model.as_str(), tenant, application, reason.as_str(), change])
+                    .inc_by(tokens);
             }
             for (kind, seconds) in [("saved", tally.saved_seconds), ("load", tally.load_seconds)] {
-                self.seconds.with_label_values(&[model, tenant, application, kind]).inc_by(seconds);
+                self.seconds.with_label_values(&[model.as_str(), tenant, application, kind]).inc_by(seconds);
             }
         }
     }

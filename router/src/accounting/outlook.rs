@@ -40,7 +40,7 @@ impl Outlook {
             for (tier, points) in [("memory", &curve.memory), ("drives", &curve.drives)] {
                 for point in points {
                     let size = bytes(point.bytes) + if point.is_present { " (now)" } else { "" };
-                    self.curve.with_label_values(&[&curve.model, tier, &size]).set(point.hit_rate);
+                    self.curve.with_label_values(&[curve.model.as_str(), tier, &size]).set(point.hit_rate);
                 }
             }
         }
