@@ -37,7 +37,7 @@ class SglangEngine(Process):
         command += ["--enable-metrics", "--enable-cache-report", *ON_CPU.split(), *options]
         own = {"HF_HUB_OFFLINE": "1", "SGLANG_HOST_IP": "127.0.0.1", "GLOO_SOCKET_IFNAME": "lo", "TORCHDYNAMO_DISABLE": "1"}
         cores = sorted(os.sched_getaffinity(0))
-        own |= {"OMP_NUM_THREADS": "1", "SGLANG_CPU_OMP_THREADS_BIND": str(cores[host % len(cores)])}
+        own |= {"OMP_NUM_THREADS": "1", "FORK_SCHEDULERS": "1", "SGLANG_CPU_OMP_THREADS_BIND": str(cores[host % len(cores)])}
         super().__init__(command, logs / f"{engine.name(host)}.log", {**own, **environment})
 
     def wait_until_ready(self) -> None:

@@ -2,8 +2,8 @@
 
     python sglang_server.py OPTIONS
 
-SGLang starts its schedulers as processes that import this module again, which takes half a minute. With one thread they are
-forked instead: OpenMP's threads would not survive that.
+SGLang starts its schedulers as processes that import this module again, which takes half a minute. With FORK_SCHEDULERS=1
+they are forked instead. That needs OMP_NUM_THREADS=1: OpenMP's threads would not survive it.
 """
 
 import multiprocessing
@@ -27,7 +27,7 @@ import cpu_hicache  # noqa: F401 - makes the cache run on a CPU
 conn.normalize_kv_mem_kinds = conn._normalize_kv_mem_kinds = lambda _kinds, count: ["DRAM"] * count  # noqa: SLF001
 
 if __name__ == "__main__":
-    if os.environ.get("OMP_NUM_THREADS") == "1":
+    if os.environ.get("FORK_SCHEDULERS"):
         multiprocessing.set_start_method("fork", force=True)
         multiprocessing.set_start_method = lambda *_args, **_kwargs: None
     load_plugins()
