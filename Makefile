@@ -104,7 +104,7 @@ JUNIT = target/nextest/default/junit.xml
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
+	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
 
 up: setup $(if $(ENGINE),engine-tools) ## build weft, start a cluster on loopback, and replay a workload without and with weft (ENGINE=vllm: chat with real engines; MODEL=…)
 	@echo "Building weft. The first time, this takes 5 to 15 minutes on two cores, and 'make test' uses the same build ..."

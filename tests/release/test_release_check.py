@@ -65,7 +65,7 @@ def checkout(tmp_path):
 
 
 def test_each_target_is_a_check_or_has_a_reason():
-    listed = set(re.findall(r"^([a-z-]+):.*##", (HERE.parents[1] / "Makefile").read_text(), re.MULTILINE))
+    listed = set(re.findall(r"^([a-z0-9-]+):.*##", (HERE.parents[1] / "Makefile").read_text(), re.MULTILINE))
     checked = {check.command.split()[1] for check in CHECKS if check.command.startswith("make ")}
     assert listed == checked | set(" ".join(NOT_CHECKS.values()).split())
 
