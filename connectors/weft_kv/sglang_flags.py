@@ -57,13 +57,16 @@ def choose(given: dict[str, Any], settings: dict[str, Any], refusal: Callable[[d
     if reason := conflict(given):
         return reason
     tier, storage = for_host_tier(given, settings), for_storage(given, settings)
-    if not (reason := _obstacle(given, settings) or refusal(tier)):
+    obstacle = _obstacle(given, settings)
+    if not (reason := obstacle or refusal(tier)):
         return tier
     if not (refused := refusal(storage)):
         logger.warning("weft is the storage below SGLang's own host cache, instead of its host tier, because of %s", reason)
         return storage
-    # An engine that fails without weft, too, says why.
-    return tier if refusal({}) else f"SGLang would not start with it, because of {refused}"
+    if not refusal({}):
+        return f"SGLang would not start with it, because of {refused}"
+    # It fails without weft, too. Either it says why, or its launcher has yet to fetch the model.
+    return storage if obstacle else tier
 
 
 def for_host_tier(given: dict[str, Any], settings: dict[str, Any]) -> dict[str, Any]:

@@ -246,7 +246,8 @@ for line in sys.argv[1:]:
             chosen = sglang_flags.choose(given, {}, lambda added: "ERNIE" * ("enable_unified_cache_external_linker" in added))
         self.assertEqual((chosen, "because of ERNIE" in log.output[0]), (sglang_flags.for_storage(given, {}), True))
         for other in ({"device": "xpu"}, {"kv_cache_dtype": "nvfp4"}):
-            self.assertEqual(sglang_flags.choose(given | other, {}, lambda _added: ""), chosen)
+            for refused in ("", "the model is not there yet"):
+                self.assertEqual(sglang_flags.choose(given | other, {}, lambda _added, refused=refused: refused), chosen)
 
     def test_the_label_of_a_pod_does_the_same(self):
         pod = json.dumps({"settings": {"tenant": "a"}, "container": 0, "drain_seconds": 0})
