@@ -160,10 +160,12 @@ impl Contract {
         })
     }
 
-    /// Number of GPUs of an engine: one for each rank on each of its hosts.
+    /// Number of GPUs of an engine: one for each rank on each of its hosts. With the component `repeated` in its layout, each
+    /// attaches as two ranks: the second has the layers that all have alike.
     #[must_use]
     pub fn gpus(&self) -> u32 {
-        let ranks: usize = self.parts.iter().map(|part| part.ranks.len()).sum();
+        let is_twice = self.model_key.layout.split(':').any(|component| component == "repeated");
+        let ranks = self.parts.iter().map(|part| part.ranks.len()).sum::<usize>() / (1 + usize::from(is_twice));
         (ranks.max(1) * (1 + self.further_hosts().count())) as u32
     }
 
@@ -265,6 +267,14 @@ mod tests {
         };
         assert_eq!(layouts("vllm-2:pp3:host0of3:avx2"), ["vllm-2:pp3:host1of3:avx2", "vllm-2:pp3:host2of3:avx2"]);
         assert!(layouts("vllm-2:pp3").is_empty());
+    }
+
+    #[test]
+    fn ranks_that_attach_twice_count_as_one_gpu() {
+        let mut twice = contract(&[(8, &[0]), (8, &[1]), (2, &[2, 3])]);
+        assert_eq!(twice.gpus(), 4);
+        twice.model_key.layout = "vllm-2:S1:repeated:S2".to_owned();
+        assert_eq!(twice.gpus(), 2);
     }
 
     #[test]

@@ -4,11 +4,15 @@
 //! |---|---|
 //! | `tails3x1+10x16` | two *tails*: a hit needs 3 further slots of its last block, and 10 of each of its last 16 |
 //! | `next1` | the hash of a block also covers the token after it, from which a draft model computes the block's end |
+//! | `inner128` | a hit may also end inside a block, at a multiple of 128 tokens |
 //!
 //! A tail is KV that a hit needs only near its end, such as a recurrent state or a sliding window. Its slots are stored
 //! like blocks, under `SHA-256(block hash ‖ u32-LE slot number)`, and are numbered through all tails. Engines store tails
 //! only where prompts end and branch. The end of a prefix that has all its tails is a *checkpoint*, and the prefix is
 //! *usable*. `connectors/weft_kv/tails.py` is the engines' side.
+//!
+//! An *inner end* is stored like a last block that is partly filled, with its own tails, under the
+//! [hash of its tokens](crate::BlockHasher::inner_ends). Only tails of one block allow that.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -31,6 +35,7 @@ pub struct HitRule {
     /// The shortest span first, which is the cheapest to check.
     tails: Vec<Tail>,
     lookahead: usize,
+    unit: Option<usize>,
 }
 
 /// A kind of KV that is stored only with some blocks.
@@ -54,10 +59,15 @@ pub enum ParseRuleError {
     /// In the component `next`.
     #[error("the layout has an invalid lookahead: expected one component from 'next1' to 'next{LOOKAHEAD_MAX}'")]
     Lookahead,
+    /// In the component `inner`.
+    #[error(
+        "the layout has invalid inner ends: expected one component such as 'inner128', and only tails of one block"
+    )]
+    Inner,
 }
 
 impl HitRule {
-    /// Reads the rule in a layout. Components in which no digit follows `tails` or `next` mean something else.
+    /// Reads the rule in a layout. Components in which no digit follows its name mean something else.
     ///
     /// # Errors
     /// A component is malformed, beyond the limits, or repeated.
@@ -71,7 +81,12 @@ impl HitRule {
             } else if let Some(text) = after("next") {
                 let tokens = positive(text).filter(|tokens| *tokens <= LOOKAHEAD_MAX && rule.lookahead == 0);
                 rule.lookahead = tokens.ok_or(ParseRuleError::Lookahead)?.into();
+            } else if let Some(text) = after("inner") {
+                rule.unit = Some(positive(text).filter(|_| rule.unit.is_none()).ok_or(ParseRuleError::Inner)?.into());
             }
+        }
+        if rule.unit.is_some() && (!rule.has_tails() || rule.tails.iter().any(|tail| tail.span > 1)) {
+            return Err(ParseRuleError::Inner);
         }
         Ok(rule)
     }
@@ -92,6 +107,18 @@ impl HitRule {
     #[must_use]
     pub fn lookahead(&self) -> usize {
         self.lookahead
+    }
+
+    /// Tokens between the inner ends of a block; `None` if hits end only with whole blocks.
+    #[must_use]
+    pub fn unit(&self) -> Option<usize> {
+        self.unit
+    }
+
+    /// Hashes of all slots of an inner end: its own, then those of its tails.
+    #[must_use]
+    pub fn inner_slots(&self, end: &BlockHash) -> Vec<BlockHash> {
+        std::iter::once(*end).chain(self.tails.iter().flat_map(|tail| tail.slots(end))).collect()
     }
 
     /// Number of slots of all tails of one block.

@@ -131,6 +131,7 @@ pub struct BlockHasher {
 
 impl BlockHasher {
     const DERIVE_KEY_CONTEXT: &'static str = "weft 2026-11 model key";
+    const INNER_CONTEXT: &'static str = "weft 2027-01 inner ends";
     /// Prefix of layouts whose blocks SGLang names, as written by `connectors/weft_kv/sglang/contract.py`.
     const NAMED_BY_SGLANG: &'static str = "sglang-hicache-";
 
@@ -211,6 +212,52 @@ impl BlockHasher {
         self.digest(parent.count, &message)
     }
 
+    /// Hashes of the [inner ends](HitRule) of the block that follows `parent`: one for each whole `unit` of its `tokens`, but
+    /// none for the block's own end. `extra` has the keys of a unit by its number, as for [`BlockHasher::block`].
+    ///
+    /// Units are chained like blocks, under a seed of their own.
+    #[must_use]
+    pub fn inner_ends(
+        &self,
+        parent: &Chained,
+        tokens: &[u32],
+        unit: usize,
+        extra: impl Fn(usize) -> Vec<Vec<u8>>,
+    ) -> Vec<BlockHash> {
+        let seed = blake3::derive_key(Self::INNER_CONTEXT, self.seed_of(parent.count));
+        let inner = &tokens[..tokens.len().min(self.block_size.tokens() - 1)];
+        let mut link = parent.link;
+        let mut ends = Vec::new();
+        for (number, tokens) in inner.chunks_exact(unit).enumerate() {
+            let mut message = link.to_vec();
+            push_tokens(&mut message, tokens);
+            for key in extra(number) {
+                push_framed(&mut message, &key);
+            }
+            link = *blake3::keyed_hash(&seed, &message).as_bytes();
+            ends.push(BlockHash::from_bytes(link));
+        }
+        ends
+    }
+
+    /// The inner ends of a prompt without media whose full `blocks` are known, each with its number of tokens.
+    #[must_use]
+    pub fn all_inner_ends(&self, tokens: &[u32], blocks: &[BlockHash], unit: usize) -> Vec<(usize, BlockHash)> {
+        let mut ends = Vec::new();
+        let hashed = &tokens[..tokens.len().saturating_sub(self.lookahead)];
+        for (before, own) in hashed.chunks(self.block_size.tokens()).enumerate().take(blocks.len() + 1) {
+            let parent = before.checked_sub(1).map_or(Chained::ROOT, |last| Chained::new(before, blocks[last]));
+            let end_of = |number: usize| before * self.block_size.tokens() + (number + 1) * unit;
+            let lookahead = |number: usize| {
+                let mut key = Vec::new();
+                push_tokens(&mut key, &tokens[end_of(number)..][..self.lookahead]);
+                Vec::from_iter((self.lookahead > 0).then_some(key))
+            };
+            ends.extend((0..).map(end_of).zip(self.inner_ends(&parent, own, unit, lookahead)));
+        }
+        ends
+    }
+
     /// Hash of a block for which the engine provides a name instead of tokens.
     #[must_use]
     pub fn named(&self, name: &[u8]) -> BlockHash {
@@ -235,9 +282,13 @@ impl BlockHasher {
             let name: [u8; 32] = name.finalize().into();
             return Chained { hash: self.named(hex::encode(name).as_bytes()), count: number + 1, link: name };
         }
+        Chained::new(number + 1, BlockHash::from_bytes(*blake3::keyed_hash(self.seed_of(number), message).as_bytes()))
+    }
+
+    /// Seed of the block that follows `number` others.
+    fn seed_of(&self, number: usize) -> &[u8; 32] {
         let (public, seed) = &self.public;
-        let seed = if number < *public { seed } else { &self.seed };
-        Chained::new(number + 1, BlockHash::from_bytes(*blake3::keyed_hash(seed, message).as_bytes()))
+        if number < *public { seed } else { &self.seed }
     }
 
     /// Length of the hashed message of a block without extra keys.

@@ -111,7 +111,8 @@ fn slots_are_numbered_through_the_tails_in_the_order_of_the_layout() {
 fn a_malformed_rule_is_refused() {
     let many = format!("tails{}", ["1x1"; 17].join("+"));
     let tails = ["tails3", "tails0x1", "tails1x0", "tails1x1+", "tails1x1:tails1x1", "tails200x200", &many];
-    for layout in tails.into_iter().chain(["next0", "next65", "next1x", "next1:next1"]) {
+    let inner = ["inner16", "tails1x2:inner16", "tails1x1:inner0", "tails1x1:inner16:inner16"];
+    for layout in tails.into_iter().chain(inner).chain(["next0", "next65", "next1x", "next1:next1"]) {
         assert!(HitRule::parse(layout).is_err(), "{layout}");
     }
     assert_eq!(HitRule::parse("nextgen:tailspin"), Ok(HitRule::default()));
@@ -160,4 +161,21 @@ fn with_a_draft_model_sglang_names_blocks_by_pairs_of_tokens() {
     let stored = names.map(|name| hasher.named(name.as_bytes()));
     assert_eq!(hasher.prefix(&[1, 2, 3, 4, 5, 6, 7, 8, 9]), stored);
     assert_eq!(hasher.prefix(&[1, 2, 3, 4, 5, 6, 7, 8]), stored[..1]);
+}
+
+#[test]
+fn inner_ends_continue_the_chain_of_blocks_and_cover_the_next_token_for_a_draft() {
+    let layout = "l:tails1x1:inner2:next1".to_owned();
+    let hasher =
+        BlockHasher::new(&ModelKey { layout, block_tokens: BlockSize::new(6).unwrap(), ..ModelKey::default() });
+    let tokens: Vec<u32> = (1..=12).collect();
+    let blocks = hasher.prefix(&tokens);
+    let ends = hasher.all_inner_ends(&tokens, &blocks, 2);
+    assert_eq!(Vec::from_iter(ends.iter().map(|(tokens, _)| *tokens)), [2, 4, 8, 10]);
+
+    let seed = blake3::derive_key("weft 2027-01 inner ends", hasher.seed());
+    // Two tokens, and one extra key with its length.
+    let unit = [7u32, 8, 4, 9].map(u32::to_le_bytes).concat();
+    let expected = blake3::keyed_hash(&seed, &[&blocks[0].as_bytes()[..], &unit].concat());
+    assert_eq!(ends[2].1.as_bytes(), expected.as_bytes());
 }
