@@ -9,6 +9,7 @@
 
 mod balance;
 mod division;
+mod lending;
 mod memory;
 mod recent_clears;
 mod remains;
@@ -24,7 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_attach::{Geometry, GeometryError, Region, RegionError};
@@ -75,6 +76,8 @@ pub(crate) struct Arenas {
     budget: MemoryBudget,
     contract_memory: ByteSize,
     changed: Arc<dyn Fn() + Send + Sync>,
+    /// Notified whenever `changed` is called.
+    pub(crate) stirred: Arc<Notify>,
     /// There is a tier below that blocks are offered to.
     offering: bool,
     /// Notified when slots of any arena become ready.
@@ -144,6 +147,9 @@ pub(crate) struct Evicted {
     pub(crate) spares: u64,
     /// Of those, blocks that the device did not write back.
     pub(crate) lost: u64,
+    /// Besides them, slots of outdated checkpoints, and guests.
+    pub(crate) outdated: u64,
+    pub(crate) guests: u64,
 }
 
 impl Evicted {
@@ -156,6 +162,8 @@ impl Evicted {
             missed: self.missed + held.missed,
             spares: self.spares + held.dropped_spares,
             lost: self.lost + held.lost_on_device,
+            outdated: self.outdated + held.dropped_outdated,
+            guests: self.guests + held.dropped_guests,
         }
     }
 }
@@ -184,10 +192,16 @@ impl Arenas {
             leased: Arc::default(),
             tenants: Arc::default(),
         };
+        let stirred = Arc::new(Notify::new());
+        let stir = Arc::clone(&stirred);
         Arc::new(Self {
             budget,
             contract_memory,
-            changed,
+            changed: Arc::new(move || {
+                changed();
+                stir.notify_one();
+            }),
+            stirred,
             offering,
             populated: watch::Sender::new(()),
             descent: RwLock::default(),
@@ -485,11 +499,12 @@ impl Arenas {
 }
 
 impl Inner {
-    /// Gives up an idle arena: one without blocks, or the one whose last engine left first.
+    /// Gives up an idle arena: one without blocks of this host, or the one whose last engine left first.
     fn give_up_idle(&mut self) -> Option<Arc<Arena>> {
         let all = self.arenas.iter().enumerate();
         let idle = all.filter(|(_, entry)| entry.leases == 0 && !entry.has_leftovers());
-        let (position, _) = idle.min_by_key(|(_, entry)| entry.arena.tier().held().complete > 0)?;
+        let has_own = |held: Held| held.complete > held.guests;
+        let (position, _) = idle.min_by_key(|(_, entry)| has_own(entry.arena.tier().held()))?;
         let arena = self.give_up(position);
         tracing::info!(contract = %arena.contract().id(), "removed an idle arena, since its memory is needed");
         Some(arena)

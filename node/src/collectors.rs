@@ -54,6 +54,12 @@ when_asked! {
         lost: IntCounter("weft_node_missed_write_backs_total"),
         /// Blocks that have made room in host memory because a device or another node had them.
         dropped: IntCounter("weft_node_dropped_copies_total"),
+        /// Slots of windows and states that have made room in host memory because later turns of their chat had replaced them.
+        outdated: IntCounter("weft_node_dropped_outdated_blocks_total"),
+        /// Blocks that this node holds for peers, in memory that its own engines do not need.
+        guests: IntGauge("weft_node_guest_blocks"),
+        /// Such blocks that have made room before any node had fetched them.
+        evicted_guests: IntCounter("weft_node_evicted_guest_blocks_total"),
         /// Other blocks evicted from host memory to make room.
         evicted: IntCounter("weft_node_evicted_blocks_total"),
         /// Of the evicted blocks, those that were never requested since the node started. Prefetches and pushes count
@@ -77,6 +83,7 @@ impl Holdings {
             total.complete += held.complete;
             total.on_device += held.on_device;
             device_capacity += arena.tier().device_capacity() as u64 * arena.region().geometry().block_bytes;
+            total.guests += held.guests;
             total.pinned += held.pinned;
             total.leased += held.leased;
             total.promised += held.promised;
@@ -115,6 +122,9 @@ impl Holdings {
         self.device_only.set(saturating(total.on_device as u64));
         advance(&self.lost, evicted.lost);
         advance(&self.dropped, evicted.spares);
+        advance(&self.outdated, evicted.outdated);
+        self.guests.set(saturating(total.guests as u64));
+        advance(&self.evicted_guests, evicted.guests);
         advance(&self.evicted, evicted.blocks);
         advance(&self.evicted_unused, evicted.unused);
         advance(&self.evicted_for.with_label_values(&["over_quota"]), evicted.over_quota);

@@ -79,6 +79,10 @@ pub struct Config {
     /// each contract here.
     #[serde(default)]
     pub contract_memory: Option<ByteSize>,
+    /// Whether this node shares memory with its peers: it lends what its own engines do not need, and moves blocks that it is
+    /// about to evict to peers that do. Default true. Set `false` where traffic between nodes is billed.
+    #[serde(default = "default_pool_memory")]
+    pub pool_memory: bool,
     /// Bytes of host memory that are verified each second, to find blocks that were damaged after they were stored, by
     /// a faulty engine or by faulty memory. Default 64MiB: a TiB in 5 hours, for less than 1 % of a processor; `0B`:
     /// never.
@@ -266,6 +270,10 @@ fn default_bulk() -> SocketAddr {
     loopback(7412)
 }
 
+fn default_pool_memory() -> bool {
+    true
+}
+
 fn default_bulk_tcp() -> bool {
     true
 }
@@ -355,6 +363,7 @@ impl Config {
             fabric: default_fabric(),
             bulk: default_bulk(),
             bulk_tcp: default_bulk_tcp(),
+            pool_memory: default_pool_memory(),
             bulk_threads: default_bulk_threads(),
             bulk_kernel_tls: default_bulk_kernel_tls(),
             rails: Vec::new(),

@@ -143,8 +143,8 @@ impl Drainer {
     }
 
     /// Hands over the blocks that would be lost, within the budget. If an operator requested the drain, these blocks
-    /// are counted even if none may be handed over.
-    pub(crate) async fn hand_over(&self) {
+    /// are counted even if none may be handed over. Returns what is left of the budget.
+    pub(crate) async fn hand_over(&self) -> Budget {
         let asked = *self.asked.borrow();
         let DrainRequest { within, bytes } = asked.unwrap_or_default();
         let within = within.unwrap_or(self.config.within);
@@ -163,6 +163,7 @@ impl Drainer {
         let bytes = ByteSize::from_bytes(bytes.bytes() - budget.bytes);
         tracing::info!(held, last_copies, handed_over, %bytes, "handed over the blocks that only this node had");
         self.enter(DrainPhase::Leaving);
+        budget
     }
 
     fn usual_bytes(&self) -> ByteSize {

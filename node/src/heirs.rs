@@ -15,6 +15,7 @@
 
 mod file;
 mod former;
+mod layout;
 mod peers;
 mod record;
 
@@ -31,6 +32,7 @@ use weft_attach::{Identify, Identity};
 use weft_types::{ContractId, EndpointId, ModelKey, NodeSpec};
 
 use self::file::HeirFile;
+pub use self::layout::{AskLayout, LayoutRequest, UsedLayout};
 pub(crate) use self::peers::HeirPeers;
 pub use self::peers::{AskHeir, HeirRequest};
 pub use self::record::HeirRecord;

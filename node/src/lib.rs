@@ -60,6 +60,7 @@ mod json_file;
 mod keep;
 mod known_contracts;
 mod leases;
+mod lending;
 mod limits;
 mod metrics;
 mod network;
@@ -95,7 +96,7 @@ pub use events::EventsFault;
 pub use folders::{Folders, FoldersFault};
 pub use handover::{NotTaken, Offer, OfferRequest, OfferResponse};
 pub use healing::{AskFaults, AskWriter, Fault, Faults, WriterRequest, WriterResponse, Written};
-pub use heirs::{AskHeir, HeirRecord, HeirRequest};
+pub use heirs::{AskHeir, AskLayout, HeirRecord, HeirRequest, LayoutRequest, UsedLayout};
 pub use holds::{Holds, HoldsRequest, HoldsResponse, Presence};
 pub use identities::{AskIdentities, Difference, EngineIdentity, Identities};
 pub use inspect::{
@@ -106,6 +107,7 @@ pub use inventory::{
 };
 pub use keep::{AskPromised, PromisedBlocks};
 pub use known_contracts::{AskContracts, AskRevisions, ContractsRequest, ContractsResponse, RevisionsResponse};
+pub use lending::{Lodge, LodgeRequest, LodgeResponse};
 pub use limits::{AskShortfalls, Shortfall, Shortfalls};
 pub use network::{CheckRails, RailsRequest, RailsResponse};
 pub use node::{BindError, Node};

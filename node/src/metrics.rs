@@ -11,7 +11,7 @@ mod operations;
 mod turnover;
 
 pub(crate) use self::disk::{Demotions, Promotions};
-pub(crate) use self::handover::{Handovers, Offers};
+pub(crate) use self::handover::{Handovers, Lodgings, Offers};
 use self::identity::IdentityMetrics;
 pub(crate) use self::object::ObjectMetrics;
 pub(crate) use self::operations::Operations;
@@ -68,6 +68,7 @@ metrics! {
         promotions: Promotions,
         handovers: Handovers,
         offers: Offers,
+        lodgings: Lodgings,
         /// Blocks that were fetched to host memory because a router had announced a request.
         prefetched_blocks: IntCounter("weft_node_prefetched_blocks_total"),
         reports: Reports,

@@ -14,6 +14,7 @@ mod load;
 mod off;
 mod refusals;
 mod requests;
+mod turn;
 mod verdicts;
 
 use std::sync::Arc;
@@ -110,6 +111,9 @@ enum SessionError {
     /// The engine does not attach.
     #[error("its connector has turned itself off: {}", .0.reason)]
     Off(Off),
+    /// The engine has only asked for its layout.
+    #[error("it has its answer")]
+    Answered,
 }
 
 /// Serves a new connection until it ends.
@@ -121,7 +125,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, mut stream: UnixStream, session: 
             endpoint = Some(attached.endpoint.to_string());
             attached.run(&shared, stream).await
         }
-        Ok(None) => return,
+        Ok(None) | Err(SessionError::Answered) => return,
         Err(SessionError::Off(off)) => return off::show(&shared, stream, session, off).await,
         Err(error) => Err(error),
     };

@@ -65,6 +65,15 @@ pub(crate) fn seeds() -> Vec<Seed> {
                 needs_backing: true,
             }),
         ),
+        to_node(
+            "load-within",
+            &ToNode::LoadWithin(weft_attach::LoadWithin {
+                after: LoadAfter { load: Load { blocks: vec![block], deadline_us: 250, owner }, skip: 1 },
+                ends: vec![weft_attach::InnerEnd { tokens: 80, hash: block }],
+                had_tokens: 64,
+            }),
+        ),
+        to_engine("chosen-layout", &ToEngine::ChosenLayout(weft_attach::ChosenLayout { is_newest: true })),
         to_engine("loaded-usable", &ToEngine::LoadedUsable(usable)),
         to_node("describe", &ToNode::Describe(Describe { scope: [3; 32], after: 9, blocks: vec![description] })),
         to_engine("described", &ToEngine::Described(Described { rows: vec![row], version: 10, is_complete: true })),

@@ -82,6 +82,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
         text("config", "router", ROUTER.trim_start()),
         text("config", "node", NODE.trim_start()),
         text("config", "metadata", METADATA.trim_start()),
+        text("layout", "inner", "vllm-2:tails3x1:inner128"),
         text("layout", "tails", "vllm-2:host0of2:tails3x1+10x16:next1"),
         text("manifests", "deployment", MANIFESTS),
         text("resp", "set-get-ping", REDIS),

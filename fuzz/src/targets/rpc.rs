@@ -53,6 +53,8 @@ pub(super) fn check(input: (u8, &[u8])) {
         Audit::ID => both::<Audit>(bytes),
         Revoked::ID => both::<Revoked>(bytes),
         Backup::ID => both::<Backup>(bytes),
+        weft_node::Lodge::ID => both::<weft_node::Lodge>(bytes),
+        weft_node::AskLayout::ID => both::<weft_node::AskLayout>(bytes),
         weft_node::Prepare::ID => both::<weft_node::Prepare>(bytes),
         weft_node::Holds::ID => both::<weft_node::Holds>(bytes),
         weft_node::ShareNotices::ID => {

@@ -12,6 +12,8 @@
 //! | [`Load`] | [`Loaded`] |
 //! | [`Load`] as [`Kind::LoadUsable`] | [`LoadedUsable`] |
 //! | [`LoadAfter`] | [`LoadedAfter`] |
+//! | [`LoadWithin`] | [`LoadedWithin`] |
+//! | [`ChooseLayout`] | [`ChosenLayout`], then the node closes |
 //! | [`Describe`] | [`Described`] |
 //! | [`Release`], [`Touch`], [`DeviceChanged`], [`Replace`], [`Prefill`], [`Revise`], [`Counts`], [`Mismatch`] | none |
 //! | [`Identify`] | [`Identified`], without a call number |
@@ -27,6 +29,8 @@ use weft_types::codec::{self, DecodeError};
 use weft_types::{BlockHash, Checksum, Contract, EndpointId, Incarnation, NodeId, Owner};
 
 use crate::backing::{Back, Recall, Withdraw};
+use crate::inner::{LoadWithin, LoadedWithin};
+use crate::layout::{ChooseLayout, ChosenLayout};
 use crate::verdicts::{Checked, Verdicts};
 use crate::{
     AnnouncePrefill, AnnouncePrompt, AnnounceResponse, Describe, Described, Frame, Geometry, Identity, SlotIndex,
@@ -40,8 +44,8 @@ use crate::{
 /// 2 adds [`Revise`]; 3 adds [`Identify`], [`Counts`], [`Mismatch`], [`ServingQuery`] and [`Kind::LoadUsable`]; 4 adds
 /// [`Describe`], [`AnnouncePrompt`] and [`AnnounceResponse`]; 5 adds [`LoadAfter`]; 6 adds [`Profile`], [`Loading`]
 /// and the messages of [`Back`]ed blocks; 7 adds [`Lineage`], [`Checked`] and [`Verdicts`]; 8 adds [`AnnouncePrefill`];
-/// 9 adds [`Profile::reads_need`] and [`LoadedAfter::needs_backing`].
-pub const VERSION: u16 = 9;
+/// 9 adds [`Profile::reads_need`] and [`LoadedAfter::needs_backing`]; 10 adds [`LoadWithin`] and [`ChooseLayout`].
+pub const VERSION: u16 = 10;
 
 /// Oldest version that engines of this release can work with.
 pub const OLDEST: u16 = 1;
@@ -138,6 +142,14 @@ pub enum Kind {
     Verdicts = 41,
     /// Where the tokens of a prompt come from.
     AnnouncePrefill = 42,
+    /// As `LoadAfter`, for a hit that may end inside a block.
+    LoadWithin = 43,
+    /// Its answer.
+    LoadedWithin = 44,
+    /// Which of two layouts an engine should attach with.
+    ChooseLayout = 45,
+    /// Its answer.
+    ChosenLayout = 46,
 }
 
 /// ID of an attachment, composed of the daemon's boot counter and a count. It is never reused.
@@ -591,6 +603,8 @@ messages! {
         WriteBack: Reserve,
         Checked: Checked,
         AnnouncePrefill: AnnouncePrefill,
+        LoadWithin: LoadWithin,
+        ChooseLayout: ChooseLayout,
     }
 }
 
@@ -612,5 +626,7 @@ messages! {
         Loading: Loading,
         Recall: Recall,
         Verdicts: Verdicts,
+        LoadedWithin: LoadedWithin,
+        ChosenLayout: ChosenLayout,
     }
 }

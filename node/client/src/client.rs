@@ -8,7 +8,8 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weft_attach::{
-    BLOCKS_PER_MESSAGE_MAX, Detach, Load, LoadAfter, LoadedAfter, Profile, Region, Reserve, ToEngine, ToNode,
+    BLOCKS_PER_MESSAGE_MAX, Detach, INNER_ENDS_MAX, InnerEnd, Load, LoadAfter, LoadWithin, LoadedAfter, LoadedWithin,
+    Profile, Region, Reserve, ToEngine, ToNode,
 };
 use weft_numbers::Numbers;
 use weft_types::{BlockHash, Contract, EndpointId, Incarnation, Owner};
@@ -27,6 +28,9 @@ const TAILS_SINCE: u16 = 3;
 
 /// Oldest version that has [`ToNode::LoadAfter`].
 const SKIP_SINCE: u16 = 5;
+
+/// First version of the protocol in which a hit may end inside a block.
+const INNER_SINCE: u16 = 10;
 
 /// How to attach.
 #[derive(Clone, Debug)]
@@ -180,16 +184,43 @@ impl NodeClient {
             whole.matched = whole.matched.saturating_sub(skip);
             return whole;
         };
-        let request = LoadAfter { load: self.load_of(blocks, deadline), skip: u32::try_from(skip).unwrap_or(u32::MAX) };
-        match link.load(&ToNode::LoadAfter(request), deadline).await {
-            Some(ToEngine::LoadedAfter(LoadedAfter { hit, stored, has_room, wants_backing, needs_backing })) => {
-                self.state.backing.is_needed.store(needs_backing, Ordering::Relaxed);
-                self.state.backing.is_wanted.store(wants_backing, Ordering::Relaxed);
-                let hit = LoadedPrefix::new(&link, hit, blocks.len().saturating_sub(skip));
-                LoadedPrefix { stored: stored as usize, has_room, ..hit }
-            }
+        match link.load(&ToNode::LoadAfter(self.load_after_of(blocks, skip, deadline)), deadline).await {
+            Some(ToEngine::LoadedAfter(loaded)) => self.take_prefix(&link, loaded, blocks.len().saturating_sub(skip)),
             _ => LoadedPrefix::default(),
         }
+    }
+
+    /// As [`Self::load_after`], for a hit that may also have one of these inner `ends`, beyond the `had_tokens` of the engine.
+    pub async fn load_within(
+        &self,
+        blocks: &[BlockHash],
+        skip: usize,
+        (ends, had_tokens): (&[InnerEnd], u32),
+        deadline: Duration,
+    ) -> LoadedPrefix {
+        let Some(link) = self.live().filter(|link| link.version() >= INNER_SINCE && !ends.is_empty()) else {
+            return self.load_after(blocks, skip, deadline).await;
+        };
+        let ends = ends[ends.len().saturating_sub(INNER_ENDS_MAX)..].to_vec();
+        let request = LoadWithin { after: self.load_after_of(blocks, skip, deadline), ends, had_tokens };
+        let Some(ToEngine::LoadedWithin(LoadedWithin { end, after })) =
+            link.load(&ToNode::LoadWithin(request), deadline).await
+        else {
+            return LoadedPrefix::default();
+        };
+        let hit = self.take_prefix(&link, after, blocks.len().saturating_sub(skip) + usize::from(end.is_some()));
+        LoadedPrefix { inner_end: end.filter(|_| !hit.blocks.is_empty()), ..hit }
+    }
+
+    fn load_after_of(&self, blocks: &[BlockHash], skip: usize, deadline: Duration) -> LoadAfter {
+        LoadAfter { load: self.load_of(blocks, deadline), skip: u32::try_from(skip).unwrap_or(u32::MAX) }
+    }
+
+    fn take_prefix(&self, link: &Arc<Link>, loaded: LoadedAfter, asked: usize) -> LoadedPrefix {
+        let LoadedAfter { hit, stored, has_room, wants_backing, needs_backing } = loaded;
+        self.state.backing.is_needed.store(needs_backing, Ordering::Relaxed);
+        self.state.backing.is_wanted.store(wants_backing, Ordering::Relaxed);
+        LoadedPrefix { stored: stored as usize, has_room, ..LoadedPrefix::new(link, hit, asked) }
     }
 
     fn load_of(&self, blocks: &[BlockHash], deadline: Duration) -> Load {

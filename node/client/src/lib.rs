@@ -23,6 +23,7 @@ mod client;
 mod device;
 mod error;
 mod identity;
+mod layout;
 mod link;
 mod loaded;
 mod off;
@@ -39,11 +40,13 @@ mod tier_feed;
 pub use client::{AttachConfig, NodeClient};
 pub use error::AttachError;
 pub use identity::IdentityReport;
+pub use layout::chooses_newest;
 pub use loaded::{LoadedBlock, LoadedPrefix};
 pub use off::report_off;
 pub use store::Stored;
 pub use tier_feed::{TierEvent, TierFeed};
 pub use weft_attach::{
-    Description, Identity, Profile, Region, Serving, Source as LoadSource, Standing, UnidentifiedReason, Verdicts,
+    ChooseLayout, Description, Identity, InnerEnd, Profile, Region, Serving, Source as LoadSource, Standing,
+    UnidentifiedReason, Verdicts,
 };
 pub use weft_numbers::{NumberType, Numbers};

@@ -18,8 +18,8 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_attach::{
     AttachmentId, BLOCKS_PER_MESSAGE_MAX, Commit, CommitSlot, Frame, FrameError, FrameReader, Hello, Join, LoadedAfter,
-    OLDEST, Prefill, Profile, Region, Release, ReservedBlock, SlotRef, SocketReader, SocketWriter, ToEngine, ToNode,
-    Welcome, recv_with_descriptors, send_with_descriptors, split,
+    LoadedWithin, OLDEST, Prefill, Profile, Region, Release, ReservedBlock, SlotRef, SocketReader, SocketWriter,
+    ToEngine, ToNode, Welcome, recv_with_descriptors, send_with_descriptors, split,
 };
 
 use crate::backing::Backing;
@@ -249,7 +249,9 @@ impl Link {
     pub(crate) fn undo(&self, answer: &ToEngine) {
         match answer {
             ToEngine::Loaded(loaded) => loaded.blocks.iter().for_each(|block| self.release(block.slot)),
-            ToEngine::LoadedUsable(loaded) | ToEngine::LoadedAfter(LoadedAfter { hit: loaded, .. }) => {
+            ToEngine::LoadedUsable(loaded)
+            | ToEngine::LoadedAfter(LoadedAfter { hit: loaded, .. })
+            | ToEngine::LoadedWithin(LoadedWithin { after: LoadedAfter { hit: loaded, .. }, .. }) => {
                 for block in loaded.blocks.iter().chain(&loaded.tails) {
                     self.release(block.slot);
                 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use weft_attach::{LoadedSlot, LoadedUsable, Region, SlotReader, SlotRef, Source};
+use weft_attach::{InnerEnd, LoadedSlot, LoadedUsable, Region, SlotReader, SlotRef, Source};
 
 use crate::link::Link;
 
@@ -30,6 +30,8 @@ pub struct LoadedPrefix {
     pub stored: usize,
     /// Whether it is known to have room for the skipped blocks after those.
     pub has_room: bool,
+    /// Set if the prefix ends inside the last of its blocks.
+    pub inner_end: Option<InnerEnd>,
 }
 
 impl LoadedPrefix {
@@ -42,6 +44,7 @@ impl LoadedPrefix {
             true => Self {
                 stored: blocks.len(),
                 has_room: false,
+                inner_end: None,
                 blocks,
                 tails,
                 matched: asked.min(answer.matched as usize),
@@ -53,7 +56,7 @@ impl LoadedPrefix {
 
 impl From<Vec<LoadedBlock>> for LoadedPrefix {
     fn from(blocks: Vec<LoadedBlock>) -> Self {
-        Self { matched: blocks.len(), stored: blocks.len(), has_room: false, blocks, tails: Vec::new() }
+        Self { matched: blocks.len(), stored: blocks.len(), blocks, ..Self::default() }
     }
 }
 

@@ -126,6 +126,9 @@ impl Arenas {
             self.divided.fetch_add(u64::from(bytes > 0), Ordering::Relaxed);
             division.add_resized(arena, bytes);
         }
+        if !division.is_going_on() {
+            self.share_with_guests(&mut division, &mut inner, |entry| measurement.demand(entry).traffic > 0);
+        }
         *measurement = Measurement::of(&inner.arenas);
         drop(inner);
         (self.changed)();
@@ -240,6 +243,31 @@ mod tests {
         drop((busy, quiet));
         let [quiet, busy] = ["b", "a"].map(|model| populated(attach(&arenas, model)));
         assert_eq!((mib(&busy), mib(&quiet), busy.tier().held().complete), (14, 2, blocks));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_engine_that_stores_nothing_leaves_most_of_the_memory_to_guests_until_it_does() {
+        let arenas = arenas(16);
+        let consumer = populated(attach(&arenas, "decode"));
+        let mut prefill = consumer.contract().clone();
+        prefill.model_key.model = "prefill".into();
+        advance(LOOK_EVERY).await;
+        let mut measurement = Measurement::of(&arenas.inner.lock().arenas);
+        advance(MEASURED_FOR).await;
+        assert!(arenas.make_for_guests(&prefill).is_none());
+        arenas.balance(&mut measurement);
+        assert!(consumer.is_given_up());
+        drop(consumer);
+        let consumer = populated(attach(&arenas, "decode"));
+        let lent = loop {
+            // Until the first arena is freed.
+            if let Some(lent) = arenas.make_for_guests(&prefill) {
+                break lent.region().geometry().region_bytes() >> 20;
+            }
+        };
+        assert_eq!((mib(&consumer), lent), (4, 12));
+        overfill(&arenas, &consumer).await;
+        assert!(consumer.is_given_up() && arenas.all().is_empty());
     }
 
     #[tokio::test(start_paused = true)]

@@ -54,6 +54,8 @@ pub(super) struct Division {
     resized: HashMap<ContractId, (u64, Instant)>,
     /// Arenas that were given up, but that readers here or processes may still have.
     leaving: Vec<Arc<Arena>>,
+    /// Contracts whose blocks peers could not lodge here for want of an arena, and when they last tried.
+    pub(super) asked: HashMap<ContractId, Instant>,
 }
 
 /// Memory for an arena.
@@ -75,6 +77,7 @@ impl Division {
     pub(super) fn remove(&mut self, contract: ContractId) {
         self.waiting.remove(&contract);
         self.resized.remove(&contract);
+        self.asked.remove(&contract);
     }
 
     /// Adds an arena that was given up, and whose contract waits for another one.
@@ -86,9 +89,14 @@ impl Division {
     /// Adds an arena that was given up, and whose contract gets so many bytes next, if any.
     pub(super) fn add_resized(&mut self, arena: Arc<Arena>, bytes: u64) {
         if bytes > 0 {
-            self.resized.insert(arena.contract().id(), (bytes, Instant::now()));
+            self.reserve(arena.contract().id(), bytes);
         }
         self.leaving.push(arena);
+    }
+
+    /// Keeps so many bytes for the next arena of a contract.
+    pub(super) fn reserve(&mut self, contract: ContractId, bytes: u64) {
+        self.resized.insert(contract, (bytes, Instant::now()));
     }
 
     /// Drops the blocks of the arenas that were given up, so that they do not move to the next ones.
@@ -215,12 +223,26 @@ impl Arenas {
         Ok((Allotment { bytes, geometry }, share))
     }
 
-    /// Bytes for each contract that waits, once all memory is free that belongs to no arena.
-    fn left_for_each(&self, division: &Division) -> u64 {
+    /// Bytes for an arena without an engine: what was decided for it, or what nobody has or waits for.
+    pub(super) fn left_for_guests(&self, division: &Division, contract: &Contract) -> Option<u64> {
+        let is_awaited = division.waiting.values().any(|asked| asked.elapsed() < WAITS_FOR);
+        let decided = division.resized.get(&contract.id()).map(|(bytes, _)| *bytes);
+        let bytes = decided.unwrap_or_else(|| self.unallotted(division).min(self.contract_memory.bytes()));
+        let is_useful = Allotment::new(contract, bytes).is_ok_and(|allotment| allotment.is_useful());
+        (is_useful && !is_awaited).then_some(bytes)
+    }
+
+    /// Bytes that belong to no arena, and are not kept for one.
+    fn unallotted(&self, division: &Division) -> u64 {
         let used: u64 = self.inner.lock().arenas.iter().map(|entry| entry.bytes).sum();
         let decided: u64 = division.resized.values().map(|(bytes, _)| bytes).sum();
+        self.budget.total().bytes().saturating_sub(used + decided)
+    }
+
+    /// Bytes for each contract that waits, once all memory is free that belongs to no arena.
+    fn left_for_each(&self, division: &Division) -> u64 {
         let waiting = division.waiting.keys().filter(|contract| !division.resized.contains_key(contract)).count();
-        self.budget.total().bytes().saturating_sub(used + decided) / waiting.max(1) as u64
+        self.unallotted(division) / waiting.max(1) as u64
     }
 
     /// Memory for a contract that gets `each` bytes, less than it may have. If that is too little, this gives up the

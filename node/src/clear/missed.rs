@@ -19,7 +19,7 @@ use weft_transport::{Peer, Refusal, RefusalCode};
 use weft_types::{IndexKey, NodeId, control_message, methods};
 
 use super::batch::Batch;
-use super::log::ClearLog;
+use super::log::{ClearLog, ClearNumbers};
 use super::marks::{Marks, Part};
 use super::{
     ClearRequest, ClearResponse, LEASES_WITHIN, SETTLED_WITHIN, Unsettled, clear_all_tiers, drop_blocks, pinned,
@@ -135,6 +135,16 @@ impl Clears {
             Refusal::new(RefusalCode::Failed, format!("the blocks are dropped here, but that is not recorded: {error}"))
         })?;
         Ok(response)
+    }
+
+    /// The same at all nodes that know of the same clears.
+    pub(crate) fn digest(&self) -> u64 {
+        self.log.with_numbers(ClearNumbers::digest)
+    }
+
+    /// That, if host memory has had them all.
+    pub(crate) fn digest_of_memory(&self) -> Option<u64> {
+        self.log.with_numbers(|numbers| self.marks.lacking(&None, numbers).is_empty().then(|| numbers.digest()))
     }
 
     /// Drops what a drive has missed, before it is used. Blocks the thread.

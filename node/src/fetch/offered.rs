@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 use weft_attach::Source;
-use weft_store::Arena;
+use weft_store::{Arena, ReservedSlot};
 use weft_types::{BlockHash, Owner};
 
 use super::streams::Landing;
-use super::{FLIGHT_BLOCKS_MAX, Fetcher, absent};
+use super::{FLIGHT_BLOCKS_MAX, FLIGHTS_MAX, Fetcher, absent};
 use crate::directory::PeerHolder;
 
 impl Fetcher {
@@ -45,5 +45,32 @@ impl Fetcher {
         let full = reserved.len() < claimed.len();
         let landing = Landing { arena, flight: &Arc::new(flight), owner: Owner::NOBODY, deadline };
         (self.stream(remote, landing, from, &claimed, reserved, false).await.len(), full)
+    }
+
+    /// Fetches those of a peer's blocks for which slots are `reserved`. Returns how many landed.
+    pub(crate) async fn take_guests(
+        &self,
+        arena: &Arc<Arena>,
+        from: &PeerHolder,
+        blocks: &[BlockHash],
+        mut reserved: Vec<Option<ReservedSlot>>,
+        deadline: Instant,
+    ) -> usize {
+        let wanted: Vec<_> = (0..reserved.len()).filter(|at| reserved[*at].is_some()).collect();
+        let Some((remote, (flight, claimed))) =
+            self.remote.as_ref().zip(self.flights.claim(Source::Peer, blocks, &wanted, FLIGHT_BLOCKS_MAX))
+        else {
+            return 0;
+        };
+        let (claimed, slots): (Vec<_>, Vec<_>) =
+            claimed.into_iter().map(|at| (blocks[at], reserved[at].take())).unzip();
+        drop(reserved);
+        let landing = Landing { arena, flight: &Arc::new(flight), owner: Owner::NOBODY, deadline };
+        self.stream(remote, landing, from, &claimed, slots, false).await.len()
+    }
+
+    /// Whether flights from peers are under way, other than for guests.
+    pub(crate) fn is_fetching_for_loads(&self) -> bool {
+        self.permits.available_permits() < FLIGHTS_MAX
     }
 }

@@ -17,7 +17,7 @@ use weft_types::{BlockHash, Owner, Tail};
 
 use super::leads::trail;
 use super::{Clues, Fetcher, Limits};
-use crate::hit::HitSearch;
+use crate::hit::{End, HitSearch};
 
 /// Checkpoints that one load tries: 3. After these, it has what is in host memory.
 const ATTEMPTS_MAX: usize = 3;
@@ -36,28 +36,28 @@ impl Fetcher {
         mut limits: Limits,
     ) {
         let begun = Instant::now();
-        let computed_by = |blocks: usize| {
-            let computing = limits.computing.map(|each| each.mul_f64(blocks as f64));
+        let computed_by = |blocks: f64| {
+            let computing = limits.computing.map(|each| each.mul_f64(blocks));
             begun + computing.unwrap_or(self.timeouts.fetch).min(self.timeouts.fetch)
         };
-        let deadline = limits.deadline.min(computed_by(search.blocks.len() - search.usable));
+        let deadline = limits.deadline.min(computed_by(search.gain(search.last_end())));
         let at_peers = self.survey(before, search, deadline).await;
         let mut failed = Vec::new();
         while failed.len() < ATTEMPTS_MAX {
             let end = self.best_checkpoint(search, &at_peers, &failed);
-            let gain = end.saturating_sub(search.usable);
+            let gain = search.gain(end);
             limits.deadline = deadline.min(computed_by(gain));
-            if gain == 0 || Instant::now() >= limits.deadline {
+            if gain == 0.0 || Instant::now() >= limits.deadline {
                 return;
             }
             let missing = search.pin(end);
             // Each slot is worth its share of what the whole hit spares.
-            let computing = limits.computing.map(|each| each.mul_f64(gain as f64 / missing.len().max(1) as f64));
+            let computing = limits.computing.map(|each| each.mul_f64(gain / missing.len().max(1) as f64));
             let mut run = Vec::new();
             // Tails come first, and are no landmarks: the directory would not lead to the peer that has them.
             let lead = missing.iter().find_map(|slot| at_peers.get(slot)?.as_ref());
             let hinted = lead.map(|lead| (lead.node.clone(), lead.bulk)).into_iter().collect();
-            let here = search.blocks[..end].iter().take_while(|block| search.arena.tier().contains(block));
+            let here = search.blocks[..end.blocks].iter().take_while(|block| search.arena.tier().contains(block));
             let front = before.iter().chain(here).map(BlockHash::index_key).collect();
             let clues = Clues { hinted, front, ..Clues::default() };
             self.extend_by(&search.arena, owner, &missing, &mut run, Limits { computing, ..limits }, clues).await;
@@ -69,16 +69,20 @@ impl Fetcher {
         }
     }
 
-    /// Finds out how many leading blocks exist. Returns those that peers hold, and the last slots of their tails.
+    /// Finds out how many leading blocks exist. Returns those that peers hold, their inner ends, and the last slots of
+    /// their tails.
     async fn survey(&self, before: &[BlockHash], search: &mut HitSearch, deadline: Instant) -> AtPeers {
-        let HitSearch { arena, rule, blocks, matched, usable, .. } = search;
+        let HitSearch { arena, rule, blocks, inner_ends, matched, usable, .. } = search;
         let lacking: Vec<_> = blocks[*matched..].iter().copied().filter(|block| !self.has(arena, block)).collect();
         let (leads, listed) = tokio::join!(self.leads(before, blocks, deadline), self.listed(&lacking, deadline));
         let mut at_peers = self.with_answers(listed, &leads, &lacking, deadline).await;
         let gap = lacking.iter().find(|block| !at_peers.contains_key(*block));
         *matched = blocks.iter().take_while(|block| Some(*block) != gap).count();
         let mut lacking = Vec::new();
-        for block in blocks.iter().take(*matched).skip(*usable) {
+        let later = inner_ends.iter().filter(|end| (usable.blocks..=*matched).contains(&end.blocks));
+        let inner: Vec<_> = later.filter_map(|end| Some(end.inner?.hash)).collect();
+        lacking.extend(inner.iter().filter(|block| !self.has(arena, block)));
+        for block in blocks.iter().take(*matched).skip(usable.blocks).chain(&inner) {
             let tails = rule.tails().iter().filter(|tail| !self.has_tail(arena, block, tail));
             lacking.extend(tails.map(|tail| tail.last_slot(block)));
         }
@@ -111,12 +115,13 @@ impl Fetcher {
         known
     }
 
-    /// Length of the longest prefix that can be made usable without the blocks and slots that have `failed` to arrive.
-    fn best_checkpoint(&self, search: &HitSearch, at_peers: &AtPeers, failed: &[BlockHash]) -> usize {
-        let blocks = &search.blocks[..search.matched];
-        let leading = blocks.iter().take_while(|block| !failed.contains(block)).count();
-        search.rule.usable(leading, |at, tail| {
-            let block = &blocks[at];
+    /// The end of the longest prefix that can be made usable without the blocks and slots that have `failed` to arrive.
+    fn best_checkpoint(&self, search: &HitSearch, at_peers: &AtPeers, failed: &[BlockHash]) -> End {
+        let leading = search.blocks[..search.matched].iter().take_while(|block| !failed.contains(block)).count();
+        let has_block = |block: &BlockHash| {
+            !failed.contains(block) && (at_peers.contains_key(block) || self.has(&search.arena, block))
+        };
+        search.best_end(leading, has_block, |block, tail| {
             let exists = at_peers.contains_key(&tail.last_slot(block)) || self.has_tail(&search.arena, block, tail);
             exists && (failed.is_empty() || tail.slots(block).all(|slot| !failed.contains(&slot)))
         })

@@ -28,3 +28,15 @@ by_label! {
         draining,
     }
 }
+
+by_label! {
+    /// Blocks that were about to be evicted here, and were offered to a peer that lends memory, by outcome.
+    pub(crate) struct Lodgings("weft_node_lodged_blocks_total"; "outcome") {
+        /// The peer has the block now.
+        taken,
+        /// The peer had no room for it, or its tenant none there.
+        refused,
+        /// The peer was busy, or did not answer.
+        failed,
+    }
+}

@@ -1,7 +1,7 @@
 //! What a node does as part of a cluster: it follows metadata and reports to it, and serves peers, routers and
 //! operators.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
@@ -23,6 +23,7 @@ use crate::fetch::{Fetcher, PeerAccess};
 use crate::handover::{Giver, Prefetcher, Taker};
 use crate::heirs::Heirs;
 use crate::known_contracts::KnownContracts;
+use crate::lending::{Lender, Lodger};
 use crate::network::Network;
 use crate::other_nodes::OtherNodes;
 use crate::report::{Openings, Reporter, ReporterHandle, Sources, Terms};
@@ -44,6 +45,9 @@ pub(super) struct Clustered {
     pub(super) others: Arc<OtherNodes>,
     control: Fabric,
     bulk: Network,
+    /// Set once the node serves, if it pools its memory.
+    lodger: OnceLock<Arc<Lodger>>,
+    is_restart: bool,
 }
 
 impl Clustered {
@@ -101,6 +105,8 @@ impl Clustered {
             others: Arc::new(OtherNodes::new(name.clone(), metadata, fabric.control.clone())),
             control: fabric.control.clone(),
             bulk: fabric.bulk.clone(),
+            lodger: OnceLock::new(),
+            is_restart: incarnation > Incarnation::new(1),
         }
     }
 
@@ -120,13 +126,19 @@ impl Clustered {
         (contracts, heirs, told, accounting): (&Arc<KnownContracts>, &Arc<Heirs>, &Told, &Arc<Accounting>),
         draining: &CancellationToken,
     ) {
-        let Basis { metrics, tasks, .. } = *basis;
+        let Basis { config, metrics, tasks, .. } = *basis;
         let into = || (Arc::clone(&tiers.arenas), Arc::clone(fetcher), draining.clone());
         let (arenas, brings, until) = into();
         let taker = Taker::new(arenas, brings, until, metrics.offers.clone());
         let (arenas, brings, until) = into();
         let fetched = metrics.prefetched_blocks.clone();
         let prefetcher = Prefetcher::new(arenas, brings, until, tasks.tracker.clone(), fetched);
+        let (arenas, brings, until) = into();
+        let known = (Arc::clone(&told.clears), Arc::clone(contracts));
+        let lender = Lender::new(arenas, brings, known, config.pool_memory, self.is_restart, until);
+        if config.pool_memory {
+            self.start_lodger(basis, tiers, told, draining.clone());
+        }
         let answering = Answering {
             tiers: tiers.clone(),
             fetcher: Arc::clone(fetcher),
@@ -136,15 +148,27 @@ impl Clustered {
             metrics: metrics.clone(),
             leases: self.accounts.clone(),
             taker,
+            lender,
             prefetcher,
             drainer: Arc::clone(&self.drainer),
         };
         answering.serve(&self.control, self.bulk.routes(self.conversations.routes(accounting.routes(told.routes()))));
     }
 
+    fn start_lodger(&self, basis: &Basis<'_>, tiers: &Tiers, told: &Told, draining: CancellationToken) {
+        let others = Arc::clone(&self.others);
+        let bulk = self.bulk.rails.main().local_addr();
+        let lodger = Lodger::new(tiers.clone(), others, Arc::clone(&told.clears), bulk, basis.metrics.clone());
+        let lodger = Arc::clone(self.lodger.get_or_init(|| Arc::new(lodger)));
+        basis.tasks.spawn(async move { _ = draining.run_until_cancelled(lodger.run()).await });
+    }
+
     /// Hands over the blocks that only this node has, and leaves the roster.
     pub(super) async fn leave(&self, within: Duration) {
-        self.drainer.hand_over().await;
+        let budget = self.drainer.hand_over().await;
+        if let Some(lodger) = self.lodger.get() {
+            lodger.hand_on(budget).await;
+        }
         self.reporter.leave(within).await;
         self.drainer.left().await;
     }

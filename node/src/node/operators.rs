@@ -13,13 +13,14 @@ use crate::clear;
 use crate::drain::{Drain, Drainer};
 use crate::fetch::Fetcher;
 use crate::handover::{Offer, Prefetcher, Taker};
-use crate::heirs::{AskHeir, Heirs};
+use crate::heirs::{AskHeir, AskLayout, Heirs, LayoutRequest};
 use crate::holds::{Holds, holds};
 use crate::identities::AskIdentities;
 use crate::inspect;
 use crate::inventory;
 use crate::keep;
 use crate::known_contracts::{AskContracts, AskRevisions, ContractsResponse, KnownContracts};
+use crate::lending::{Lender, Lodge};
 use crate::metrics::Metrics;
 use crate::object::AskBucket;
 use crate::tiers::Tiers;
@@ -34,6 +35,7 @@ pub(super) struct Answering {
     pub(super) metrics: Metrics,
     pub(super) leases: Follower,
     pub(super) taker: Arc<Taker>,
+    pub(super) lender: Lender,
     pub(super) prefetcher: Prefetcher,
     pub(super) drainer: Arc<Drainer>,
 }
@@ -41,7 +43,8 @@ pub(super) struct Answering {
 impl Answering {
     /// Starts to serve them, beside these `others`.
     pub(super) fn serve(self, control: &Fabric, others: Routes) {
-        let Self { tiers, fetcher, engines, contracts, heirs, metrics, leases, taker, prefetcher, drainer } = self;
+        let Self { tiers, fetcher, engines, contracts, heirs, metrics, leases, taker, lender, prefetcher, drainer } =
+            self;
         let arenas = Arc::clone(&tiers.arenas);
         let accounts = leases.clone();
         let keep =
@@ -70,6 +73,11 @@ impl Answering {
         let identities = move |_, ()| std::future::ready(Ok(identified.identities()));
         let revised = Arc::clone(&contracts);
         let revisions = move |_, ()| std::future::ready(Ok(revised.revisions()));
+        let known_layouts = Arc::clone(&heirs);
+        let layout = move |_, LayoutRequest(contracts)| {
+            let heirs = Arc::clone(&known_layouts);
+            async move { Ok(heirs.used_layout(contracts).await) }
+        };
         let heir = move |_, request| {
             let heirs = Arc::clone(&heirs);
             async move { heirs.answer(&request).await.map_err(|error| Refusal::new(RefusalCode::Failed, error)) }
@@ -82,6 +90,11 @@ impl Answering {
         let offer = move |peer, request| {
             let taker = Arc::clone(&taker);
             async move { taker.take(peer, request).await }
+        };
+        let lender = Arc::new(lender);
+        let lodge = move |peer, request| {
+            let lender = Arc::clone(&lender);
+            async move { lender.take(peer, request).await }
         };
         let prefetcher = Arc::new(prefetcher);
         let measuring = Arc::clone(&prefetcher);
@@ -102,6 +115,8 @@ impl Answering {
                 .rpc::<AskRevisions, _, _>(&[Role::Admin], revisions)
                 .rpc::<AskIdentities, _, _>(&[Role::Admin], identities)
                 .rpc::<AskHeir, _, _>(&[Role::Node], heir)
+                .rpc::<AskLayout, _, _>(&[Role::Node], layout)
+                .rpc::<Lodge, _, _>(&[Role::Node], lodge)
                 .rpc::<AskBucket, _, _>(&[Role::Admin], bucket)
                 .rpc::<inspect::Inspect, _, _>(&[Role::Admin], inspect)
                 .rpc::<Offer, _, _>(&[Role::Node, Role::Admin], offer)

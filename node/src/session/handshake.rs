@@ -9,8 +9,8 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use weft_attach::{
-    AttachmentId, FrameError, PeerProcess, Refused, ToEngine, ToNode, VERSION, Welcome, recv_with_descriptors,
-    send_with_descriptors,
+    AttachmentId, ChosenLayout, FrameError, PeerProcess, Refused, ToEngine, ToNode, VERSION, Welcome,
+    recv_with_descriptors, send_with_descriptors,
 };
 use weft_types::{Contract, EndpointId, EndpointSpec, HitRule, PartId};
 
@@ -94,6 +94,11 @@ async fn admit(
             listed: None,
         },
         Some(ToNode::Off(off)) => return Err(SessionError::Off(off)),
+        Some(ToNode::ChooseLayout(contracts)) => {
+            let chosen = ChosenLayout { is_newest: shared.heirs.chooses_newest(contracts).await };
+            send_with_descriptors(stream, &ToEngine::ChosenLayout(chosen).frame(frame.call), &[]).await?;
+            return Err(SessionError::Answered);
+        }
         _ => return Err(FrameError::Unexpected { kind: frame.kind }.into()),
     });
     if kept.is_empty() {

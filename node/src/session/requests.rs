@@ -10,8 +10,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use weft_attach::{
-    AnnouncePrefill, Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, LoadAfter, Loading, Replace,
-    Reserve, Reserved, ReservedBlock, Revise, ToEngine, ToNode,
+    AnnouncePrefill, Commit, Committed, Detach, Frame, FrameError, FrameReader, Load, LoadAfter, LoadWithin, Loading,
+    Replace, Reserve, Reserved, ReservedBlock, Revise, ToEngine, ToNode,
 };
 use weft_report::Use;
 use weft_store::{Ledger, Reservation};
@@ -19,7 +19,7 @@ use weft_types::PartId;
 
 use super::device::SessionDevice;
 use super::identity::SessionIdentity;
-use super::load::{PendingLoad, Wanted, count};
+use super::load::{InnerEnds, PendingLoad, Wanted, count};
 use super::{SessionError, Shared};
 use crate::arenas::ArenaLease;
 use crate::clear;
@@ -145,7 +145,18 @@ impl Engine {
                 ToNode::Load(load) => self.load(shared, load, Wanted::Run, frame.call, answers),
                 ToNode::LoadUsable(load) => self.load(shared, load, Wanted::Usable, frame.call, answers),
                 ToNode::LoadAfter(LoadAfter { load, skip }) => {
-                    self.load(shared, load, Wanted::After { skip: skip as usize, reads_need }, frame.call, answers)
+                    let wanted = Wanted::After { skip: skip as usize, reads_need, inner: None };
+                    self.load(shared, load, wanted, frame.call, answers)
+                }
+                ToNode::LoadWithin(LoadWithin { after: LoadAfter { load, skip }, ends, had_tokens }) => {
+                    let inner = Some(InnerEnds { ends, had_tokens });
+                    self.load(
+                        shared,
+                        load,
+                        Wanted::After { skip: skip as usize, reads_need, inner },
+                        frame.call,
+                        answers,
+                    )
                 }
                 ToNode::Describe(request) => {
                     Some(ToEngine::Described(shared.descriptions.answer(&self.reader, request)))

@@ -303,6 +303,17 @@ impl Arena {
         self.reserve_each(blocks, |tier, at, block| tier.reserve_handed(owner(at), block))
     }
 
+    /// As [`Arena::reserve`], for guests: see [`HostTier::reserve_guest`]. Each that gets no slot is `None`, since its
+    /// tenant may be the only one without room.
+    #[must_use]
+    pub fn reserve_guests(self: &Arc<Self>, owners: &[Owner], blocks: &[BlockHash]) -> Vec<Option<ReservedSlot>> {
+        let mut tier = self.tier();
+        let reservations: Vec<_> =
+            owners.iter().zip(blocks).map(|(owner, block)| tier.reserve_guest(*owner, block)).collect();
+        drop(tier);
+        reservations.into_iter().map(|reservation| self.writer(reservation)).collect()
+    }
+
     /// As [`Arena::reserve`], for a block of the arena that this one replaces: see [`HostTier::reserve_moved`].
     #[must_use]
     pub fn reserve_moved(self: &Arc<Self>, owner: Owner, block: &BlockHash) -> Option<ReservedSlot> {

@@ -49,6 +49,6 @@ pub use places::PlaceTable;
 pub use policy::{EvictionPolicy, HitYield, Lru, Standing};
 pub use tenants::{Account, TenantShare, Tenants};
 pub use tier::{
-    Cleared, DeviceId, Durations, Held, HostTier, LeasedKeys, Offer, Pinned, Recaller, Reservation, SlotError,
-    Turnover, Use, Written,
+    Cleared, DeviceId, Durations, Held, HostTier, LeasedKeys, Offer, Pinned, PromptEnds, Recaller, Reservation,
+    SlotError, Turnover, Use, Vacancy, Written,
 };

@@ -6,6 +6,7 @@
 
 mod backed;
 mod claims;
+mod guests;
 mod handover;
 mod horizon;
 mod leased;
@@ -19,6 +20,7 @@ mod shortage;
 mod spare;
 mod tenants;
 mod turnover;
+mod turns;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -31,6 +33,7 @@ use weft_types::{BlockHash, Checksum, IndexKey, Owner};
 use self::backed::Devices;
 pub use self::backed::{DeviceId, Recaller};
 use self::claims::Claim;
+pub use self::guests::Vacancy;
 use self::horizon::Horizon;
 pub use self::leased::LeasedKeys;
 use self::notes::Notes;
@@ -42,6 +45,8 @@ use self::spare::Spares;
 use self::tenants::Owned;
 pub use self::tenants::Use;
 pub use self::turnover::{Durations, Turnover};
+pub use self::turns::PromptEnds;
+use self::turns::Turns;
 use crate::recent::Recent;
 use crate::{Account, ChangeLog, EvictionPolicy, Tenants, TierChange};
 
@@ -74,6 +79,7 @@ pub struct HostTier {
     devices: Devices,
     spares: Spares,
     horizon: Horizon,
+    turns: Turns,
     /// Number of loads, which wraps around.
     loads: u32,
     /// Complete blocks that wait for the tier below.
@@ -90,6 +96,8 @@ pub struct HostTier {
     to_offer: Option<VecDeque<SlotRef>>,
     /// Blocks that were stored or used since [`HostTier::offers`] last searched for those that are about to be evicted.
     new_since_look: usize,
+    /// The same for [`HostTier::to_lodge`], with those that the tier below has settled, or a lender has not taken.
+    new_since_lodging: usize,
     /// Blocks of which several ranks write a part each.
     gathering: Gathering,
     /// Slots of each tenant.
@@ -194,6 +202,8 @@ pub struct Held {
     pub leased: usize,
     /// Of those, how many are kept because clients asked for it.
     pub promised: usize,
+    /// Of those, how many are guests that can make room now.
+    pub guests: usize,
     /// Slots being written.
     pub reserved: usize,
     /// Slots whose block was removed, but is still pinned.
@@ -204,6 +214,10 @@ pub struct Held {
     pub lost_on_device: u64,
     /// Copies that made room since the start, because a device or another node had the block.
     pub dropped_spares: u64,
+    /// Slots of outdated checkpoints that made room since the start.
+    pub dropped_outdated: u64,
+    /// Guests that made room since the start, and that no node had fetched.
+    pub dropped_guests: u64,
     /// Other blocks that were evicted since the start.
     pub evicted: u64,
     /// Of those, blocks whose tenant was over its quota.
@@ -269,6 +283,7 @@ impl HostTier {
             devices: Devices::default(),
             spares: Spares::new(slots),
             horizon: Horizon::new(slots),
+            turns: Turns::default(),
             loads: 0,
             waiting: 0,
             settled_at: 0,
@@ -277,6 +292,7 @@ impl HostTier {
             handed: 0,
             to_offer: None,
             new_since_look: 0,
+            new_since_lodging: 0,
             gathering: Gathering::default(),
             owned: Owned::new(slots, Arc::new(Tenants::default())),
             block_bytes: 0,
@@ -369,8 +385,9 @@ impl HostTier {
             stored_at: self.now,
             asked_at: self.now,
         };
-        self.change(at, |state| *state = State::Complete(kept));
+        // First, so that a guest becomes the first block that its tenant's quota evicts.
         self.owned.insert(account, at);
+        self.change(at, |state| *state = State::Complete(kept));
         self.review(at);
         self.policy.insert(at, &block);
         self.horizon.touch(at);
@@ -378,6 +395,7 @@ impl HostTier {
             self.note_use(at);
         }
         self.new_since_look += 1;
+        self.new_since_lodging += 1;
         if backed.is_some() {
             self.held.on_device -= 1;
             self.note_new_offers();
@@ -481,6 +499,7 @@ impl HostTier {
         self.policy.touch(slot);
         self.horizon.touch(slot);
         self.new_since_look += 1;
+        self.new_since_lodging += 1;
         let account = self.slots[slot.index()].account;
         self.owned.touch(account, slot, self.held.evicted);
         if self.spares.contains(slot) {
@@ -635,8 +654,8 @@ impl HostTier {
             self.fresh += 1;
             return Some(SlotIndex(self.fresh - 1));
         }
-        if let Some(ceded) = self.ceded_slot() {
-            self.evict(ceded);
+        if let Some(spare) = self.spares.next() {
+            self.evict(spare);
             return self.free.pop();
         }
         // Nothing can be evicted. The policy would search all slots to find that out.
@@ -653,9 +672,9 @@ impl HostTier {
     fn evict(&mut self, victim: SlotIndex) {
         let Some(kept) = self.slots[victim.index()].kept().copied() else { return };
         if self.spares.contains(victim) {
+            self.count_dropped(victim);
             self.policy.remove(victim);
             self.drop_complete(victim, &kept);
-            self.held.dropped_spares += 1;
             return;
         }
         self.policy.evict(victim);

@@ -17,6 +17,8 @@ mod healing;
 mod heirs;
 mod identities;
 mod kills;
+mod layouts;
+mod lending;
 mod metadata;
 mod owners;
 mod ranks;

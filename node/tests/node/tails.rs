@@ -1,11 +1,11 @@
 //! Contracts with tails: a load gets the longest usable prefix, wherever its parts are.
 
-use weft_node_client::{AttachError, NodeClient};
+use weft_node_client::{AttachError, InnerEnd, NodeClient};
 use weft_service::telemetry::Telemetry;
 use weft_types::{BlockHash, ByteSize, HitRule};
 
 use crate::fleet::Fleet;
-use crate::world::{DEADLINE, Host, attach_config, bytes_of, eventually, metric, prefix, store};
+use crate::world::{DEADLINE, Host, attach_config, bytes_of, eventually, hash, metric, prefix, store};
 use crate::{disk, metadata};
 
 /// A checkpoint has 11 slots.
@@ -118,4 +118,34 @@ async fn tails_at_branches_follow_their_blocks_to_disk_and_a_damaged_one_leaves_
     let _node = disk::node(&host, &Telemetry::for_tests()).await;
     let engine = attach(&host, "e", LAYOUT).await.unwrap();
     assert_eq!(hit(&engine, 20).await, (10, 20));
+}
+
+#[tokio::test]
+async fn a_hit_has_the_last_inner_end_that_is_whole_here_or_at_a_peer() {
+    const INNER: &str = "tails2x1:inner16";
+    let rule = HitRule::parse(INNER).unwrap();
+    let fleet = Fleet::new();
+    let _nodes = [fleet.node(0).await, fleet.node(1).await];
+    let writer = attach(fleet.host(0), "writer", INNER).await.unwrap();
+    let reader = attach(fleet.host(1), "reader", INNER).await.unwrap();
+    let end = |tokens| InnerEnd { tokens, hash: hash(1000 + tokens) };
+    let slots = |tokens| rule.inner_slots(&end(tokens).hash);
+    // That at 160 lacks its block, that at 176 a slot of its state, and that at 208 the block before it.
+    let stored = [&prefix(0..2), &slots(48), &slots(144), &slots(160)[1..], &slots(176)[..2], &slots(208)].concat();
+    store(&writer, &stored).await;
+    fleet.believes(&metadata::host("n0"), &stored, |_| true).await;
+    let within = async |engine: &NodeClient, tokens: u32, had_tokens: u32| {
+        let ends: Vec<_> = (16..tokens).step_by(16).filter(|tokens| tokens % 64 != 0).map(end).collect();
+        let skip = had_tokens / 64;
+        let hit = engine.load_within(&prefix(0..tokens / 64), skip as usize, (&ends, had_tokens), DEADLINE).await;
+        let tokens = hit.inner_end?.tokens;
+        let bytes = hit.blocks.iter().chain(&hit.tails).map(|block| block.bytes().to_vec());
+        assert!(bytes.eq(prefix(skip..tokens / 64).iter().chain(&slots(tokens)).map(bytes_of)));
+        Some(tokens)
+    };
+    for engine in [&writer, &reader] {
+        assert_eq!(within(engine, 60, 0).await, Some(48), "a prompt without a full block");
+        assert_eq!([within(engine, 250, 0).await, within(engine, 250, 128).await], [Some(144); 2]);
+        assert_eq!(within(engine, 250, 144).await, None, "the engine has as much");
+    }
 }

@@ -242,6 +242,26 @@ fn the_rest_of_a_prompt() {
 }
 
 #[test]
+fn a_hit_with_an_inner_end() {
+    let after = LoadAfter { load: Load { blocks: Vec::new(), deadline_us: 9, owner: Owner::NOBODY }, skip: 0 };
+    let end = weft_attach::InnerEnd { tokens: 48, hash: hash(0x11) };
+    let load = weft_attach::LoadWithin { after, ends: vec![end], had_tokens: 16 };
+    let golden = format!("00 09 0000000000000000 00  01 30 {}  10 -- the full blocks, one end, had", "11".repeat(32));
+    to_node(&ToNode::LoadWithin(load), 43, &golden);
+    let hit = LoadedUsable { blocks: Vec::new(), tails: Vec::new(), matched: 2 };
+    let after = LoadedAfter { hit, stored: 3, has_room: true, wants_backing: false, needs_backing: false };
+    let loaded = weft_attach::LoadedWithin { end: Some(end), after };
+    to_engine(&ToEngine::LoadedWithin(loaded), 44, &format!("01 30 {}  00 00 02 03 01", "11".repeat(32)));
+}
+
+#[test]
+fn the_choice_of_a_layout() {
+    let [newest, former] = [[7], [9]].map(|id| weft_types::codec::decode(&id).unwrap());
+    to_node(&ToNode::ChooseLayout(weft_attach::ChooseLayout { newest, former }), 45, "07 09");
+    to_engine(&ToEngine::ChosenLayout(weft_attach::ChosenLayout { is_newest: true }), 46, "01");
+}
+
+#[test]
 fn descriptions() {
     let content = b"ab".as_slice().into();
     let description = Description { block: hash(0x11), parent: Some(hash(0x22)), position: 3, content };

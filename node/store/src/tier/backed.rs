@@ -150,11 +150,12 @@ impl HostTier {
         };
         match self.find(block).and_then(|slot| Some((slot, *self.slots[slot.index()].kept()?))) {
             Some((slot, kept)) => {
+                self.slots[slot.index()].notes.is_guest = false;
                 backed.used = kept.used;
                 backed.standing = self.policy.standing(slot);
                 // The tier below may keep it in case the engine is killed.
                 if !kept.shown && kept.open_offers == 0 {
-                    self.queue_offer(slot.index());
+                    self.offer_ahead(slot);
                     self.note_new_offers();
                 }
             }
@@ -184,9 +185,9 @@ impl HostTier {
     }
 
     fn leave_device(&mut self, block: &BlockHash, device: DeviceId) {
-        let is_ceded = self.devices.get(block).is_some_and(|backed| backed.notes.is_ceded);
+        let is_dispensable = self.devices.get(block).is_some_and(|backed| backed.notes.is_dispensable());
         let is_unlisted = self.end_backing(block, device.0);
-        self.held.lost_on_device += u64::from(is_unlisted && !is_ceded);
+        self.held.lost_on_device += u64::from(is_unlisted && !is_dispensable);
     }
 
     /// Returns whether the block is no longer listed because of that.
@@ -208,12 +209,12 @@ impl HostTier {
         is_lost
     }
 
-    /// An engine is about to write a block back. Returns whether it should: not if the block is here, was removed, or is
-    /// [ceded](HostTier::cede).
+    /// An engine is about to write a block back. Returns whether it should: not if the block is here, was removed, is
+    /// [ceded](HostTier::cede), or is [outdated](HostTier::note_turn).
     pub fn begin_write_back(&mut self, block: &BlockHash) -> bool {
         let is_here = self.contains(block);
         let Some(backed) = self.devices.get_mut(&block.index_key()) else { return false };
-        backed.is_returning |= is_here || !backed.notes.is_ceded;
+        backed.is_returning |= is_here || !backed.notes.is_dispensable();
         let is_wanted = backed.is_returning && !is_here;
         self.review_spare_of(block);
         // The others of this write-back must not take its slot.

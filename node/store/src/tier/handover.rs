@@ -18,19 +18,21 @@ impl HostTier {
         if let Some(slot) = self.find(block) {
             return if self.slots[slot.index()].is_complete() { Reservation::Present } else { Reservation::Pending };
         }
-        let has_room = !self.free.is_empty() || self.fresh < self.ready;
-        if !has_room && self.handed >= (self.slots.len() / HANDED_SHARE).max(1) {
+        if self.own_room() == 0 && self.handed >= (self.slots.len() / HANDED_SHARE).max(1) {
             return Reservation::Full;
         }
         self.reserve_new(owner, block, true)
     }
 
-    /// Every block that can be found: leased ones first, then those that were requested; within each group, those that
-    /// would be evicted last come first.
+    /// The blocks that can be found, without guests and outdated ones unless something keeps them: leased ones first, then
+    /// those that were requested; within each group, those that would be evicted last come first.
     #[must_use]
     pub fn by_worth(&self) -> Vec<Candidate> {
         let mut blocks = Vec::with_capacity(self.held.complete);
-        self.policy.coldest(self.slots.len(), &mut |at| blocks.extend(self.candidate_in(at)));
+        self.policy.coldest(self.slots.len(), &mut |at| {
+            let notes = self.slots[at.index()].notes;
+            blocks.extend(self.candidate_in(at).filter(|one| one.leased || !(notes.is_guest || notes.is_outdated)));
+        });
         blocks.reverse();
         blocks.sort_by_key(|candidate| (!candidate.leased, !candidate.used));
         blocks

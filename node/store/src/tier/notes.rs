@@ -5,6 +5,7 @@ use weft_types::{BlockHash, IndexKey};
 use super::HostTier;
 
 #[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub(super) struct Notes {
     /// [Name](BlockHash::name) of the block before it; 0 if that is unknown.
     pub(super) parent: u64,
@@ -16,6 +17,24 @@ pub(super) struct Notes {
     pub(super) is_ceded: bool,
     /// An operator wants it here, whichever other nodes have it.
     pub(super) is_pushed: bool,
+    /// It is here for another node, and no engine here has used it.
+    pub(super) is_guest: bool,
+    /// Another node has taken it as a guest since it was last used here.
+    pub(super) is_lodged: bool,
+    /// It belongs to a checkpoint that later turns have replaced.
+    pub(super) is_outdated: bool,
+}
+
+impl Notes {
+    /// An engine of this host uses the block.
+    pub(super) fn note_use(&mut self) {
+        *self = Self { is_ceded: false, is_guest: false, is_lodged: false, is_outdated: false, ..*self };
+    }
+
+    /// Whether nothing is lost if its device does not write it back.
+    pub(super) fn is_dispensable(&self) -> bool {
+        self.is_ceded || self.is_outdated
+    }
 }
 
 impl HostTier {
@@ -60,7 +79,7 @@ impl HostTier {
         for block in blocks {
             if let Some(notes) = self.notes_mut(&block.index_key()) {
                 notes.is_pushed = true;
-                notes.is_ceded = false;
+                notes.note_use();
             }
             self.review_spare_of(block);
         }
@@ -74,7 +93,7 @@ impl HostTier {
         for (position, block) in prompt.iter().enumerate().rev() {
             let Some(notes) = self.notes_mut(&block.index_key()) else { continue };
             notes.last_load = load;
-            notes.is_ceded = false;
+            notes.note_use();
             if let Some(backed) = self.devices.get_mut(&block.index_key()) {
                 backed.used = true;
                 backed.standing.uses = backed.standing.uses.saturating_add(1);

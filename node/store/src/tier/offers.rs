@@ -1,6 +1,7 @@
 //! Blocks that the host tier offers to the tier below: those that were used, leased or backed, at once, so that they outlive
 //! a crash; those that are about to be evicted, also for a tenant's quota or share; and all others when this process ends.
-//! A block that is ceded to another node is offered there.
+//! A block that is ceded to another node is offered there. A checkpoint that the next turns will [outdate](super::turns) is
+//! not offered at once.
 
 use std::collections::VecDeque;
 
@@ -19,7 +20,7 @@ const WINDOW_MAX: usize = 4_096;
 
 /// Blocks that are about to be evicted are searched for again once one in so many of them may be new: an eighth. So
 /// each new block costs a look at some eight slots, which takes 0.1 µs, however often offers are requested.
-const NEW_SHARE: usize = 8;
+pub(super) const NEW_SHARE: usize = 8;
 
 /// One in so many slots may be pinned for the tier below at a time: an eighth. So stores find room however slow that
 /// tier is.
@@ -59,6 +60,7 @@ impl HostTier {
     /// The tier below has pinned a block, or declined it.
     pub fn settle_offer(&mut self, at: SlotRef) {
         self.settled_at = self.now;
+        self.new_since_lodging += 1;
         if self.is_complete(at) {
             self.change_kept(at.slot, |kept| {
                 kept.shown = true;
@@ -105,12 +107,19 @@ impl HostTier {
     /// Notes that a complete block was requested, or that an engine tried to store it again.
     pub(super) fn note_use(&mut self, slot: SlotIndex) {
         let was_used = self.slots[slot.index()].kept().is_some_and(|kept| kept.used);
-        self.slots[slot.index()].notes.is_ceded = false;
+        self.slots[slot.index()].notes.note_use();
         self.change_kept(slot, |kept| {
             kept.used = true;
             kept.offered = false;
         });
         if !was_used {
+            self.offer_ahead(slot);
+        }
+    }
+
+    /// Queues a complete block for the tier below, so that it outlives a crash.
+    pub(super) fn offer_ahead(&mut self, slot: SlotIndex) {
+        if !self.turns.is_provisional(&self.slots[slot.index()].block) {
             self.queue_offer(slot.index());
         }
     }
@@ -146,7 +155,7 @@ impl HostTier {
             return false;
         }
         let all = window(self.slots.len());
-        let lacking = all.saturating_sub(self.room());
+        let lacking = self.lacking_room();
         let tenants = self.pressed_tenants(lacking > 0, window);
         let least = tenants.iter().map(|(_, blocks)| *blocks).fold(all, usize::min);
         if (lacking == 0 && tenants.is_empty()) || self.new_since_look < (least / NEW_SHARE).max(1) {
@@ -188,6 +197,6 @@ impl HostTier {
 }
 
 /// How many of so many blocks count as about to be evicted.
-fn window(blocks: usize) -> usize {
+pub(super) fn window(blocks: usize) -> usize {
     (blocks / WINDOW_SHARE).clamp(1, WINDOW_MAX)
 }

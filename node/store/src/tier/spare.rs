@@ -1,5 +1,9 @@
-//! Slots whose blocks the cluster has elsewhere. Blocks that are *ceded* to the node which has fetched them make room
-//! first. *Mirrors* of [backed](super::backed) blocks do so after [cold](super::horizon) blocks, and before all others.
+//! Slots whose blocks are worth less than their age says. They make room in this order:
+//!
+//! 1. blocks that are *ceded* to the node which has fetched them;
+//! 2. [outdated](super::turns) checkpoints;
+//! 3. [guests](super::guests);
+//! 4. after [cold](super::horizon) blocks, and before all others: *mirrors* of [backed](super::backed) blocks.
 //!
 //! Only a source cedes, and only until its own engines use the block again. So one copy stays, and one more for each
 //! further host that keeps using it.
@@ -8,13 +12,20 @@ use weft_attach::SlotIndex;
 use weft_types::{BlockHash, IndexKey};
 
 use super::HostTier;
+use crate::Account;
 use crate::policy::Lists;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
+    /// A guest that is ceded. Unlike other ceded blocks, it also makes room for guests.
+    DepartedGuest,
     Ceded,
+    Outdated,
+    Guest,
     Mirror,
 }
+
+const KINDS: u32 = Kind::Mirror as u32 + 1;
 
 /// The spare slots that can be evicted now, the oldest of each kind first.
 #[derive(Debug)]
@@ -26,18 +37,47 @@ pub(super) struct Spares {
 
 impl Spares {
     pub(super) fn new(slots: u32) -> Self {
-        Self { lists: Lists::new(slots, 2), kinds: vec![None; slots as usize], mirrors: 0 }
+        Self { lists: Lists::new(slots, KINDS), kinds: vec![None; slots as usize], mirrors: 0 }
     }
 
     pub(super) fn contains(&self, slot: SlotIndex) -> bool {
         self.kinds[slot.index()].is_some()
+    }
+
+    /// The slot that makes room before any that the policy would choose.
+    pub(super) fn next(&self) -> Option<SlotIndex> {
+        self.oldest_of(&[Kind::DepartedGuest, Kind::Ceded, Kind::Outdated, Kind::Guest])
+    }
+
+    /// The one that makes room for a guest.
+    pub(super) fn next_guest(&self) -> Option<SlotIndex> {
+        self.oldest_of(&[Kind::DepartedGuest, Kind::Guest])
+    }
+
+    pub(super) fn has_departed_guest(&self) -> bool {
+        self.oldest_of(&[Kind::DepartedGuest]).is_some()
+    }
+
+    /// The other guests, the oldest first.
+    pub(super) fn staying_guests(&self) -> impl Iterator<Item = SlotIndex> {
+        std::iter::successors(self.oldest_of(&[Kind::Guest]), |slot| self.lists.newer(*slot))
+    }
+
+    fn oldest_of(&self, kinds: &[Kind]) -> Option<SlotIndex> {
+        kinds.iter().find_map(|kind| self.lists.oldest(*kind as usize))
+    }
+}
+
+impl Kind {
+    fn is_guest(self) -> bool {
+        matches!(self, Self::DepartedGuest | Self::Guest)
     }
 }
 
 impl HostTier {
     /// Another node has this block from now on.
     pub fn cede(&mut self, block: &IndexKey) {
-        if let Some(notes) = self.notes_mut(block) {
+        if let Some(notes) = self.notes_mut(block).filter(|notes| !notes.is_lodged) {
             notes.is_ceded = !notes.is_pushed;
             notes.is_shared = true;
         }
@@ -61,11 +101,6 @@ impl HostTier {
         }
     }
 
-    /// The ceded block that makes room next.
-    pub(super) fn ceded_slot(&self) -> Option<SlotIndex> {
-        self.spares.lists.oldest(Kind::Ceded as usize)
-    }
-
     /// The mirror that makes room for the block which the policy would evict, if that is worth a write-back. The newest
     /// one stays on its device longest, and so gives the most room for it.
     pub(super) fn mirror_in_place_of(&self, victim: SlotIndex) -> Option<SlotIndex> {
@@ -74,6 +109,25 @@ impl HostTier {
         }
         let newest = self.spares.lists.newest(Kind::Mirror as usize)?;
         (self.spares.mirrors > self.mirrors_kept() && !self.horizon.is_cold(victim)).then_some(newest)
+    }
+
+    /// The guest of a tenant that makes room for another, if it is among the oldest guests.
+    pub(super) fn oldest_guest_of(&self, account: Account) -> Option<SlotIndex> {
+        /// Guests that are looked at: 0.1 ms.
+        const SEARCHED_MAX: usize = 4096;
+        let is_guest = |slot: &SlotIndex| self.spares.kinds[slot.index()].is_some_and(Kind::is_guest);
+        let mut oldest = self.spares.staying_guests().take(SEARCHED_MAX);
+        let own = oldest.find(|slot| self.slots[slot.index()].account == account);
+        own.or_else(|| self.owned.by_age(account).next().filter(is_guest))
+    }
+
+    /// Counts a spare block that makes room.
+    pub(super) fn count_dropped(&mut self, slot: SlotIndex) {
+        match self.spares.kinds[slot.index()] {
+            Some(Kind::Outdated) => self.held.dropped_outdated += 1,
+            Some(Kind::Guest) => self.held.dropped_guests += 1,
+            _ => self.held.dropped_spares += 1,
+        }
     }
 
     pub(super) fn review_spare_of(&mut self, block: &BlockHash) {
@@ -92,6 +146,8 @@ impl HostTier {
         }
         spares.mirrors += usize::from(kind == Some(Kind::Mirror));
         spares.mirrors -= usize::from(before == Some(Kind::Mirror));
+        self.held.guests += usize::from(kind.is_some_and(Kind::is_guest));
+        self.held.guests -= usize::from(before.is_some_and(Kind::is_guest));
         spares.lists.unlink(at);
         if let Some(kind) = kind {
             spares.lists.push(kind as usize, at);
@@ -106,7 +162,10 @@ impl HostTier {
         }
         match self.devices.get(&slot.block) {
             Some(backed) if backed.is_returning => None,
+            _ if slot.notes.is_ceded && slot.notes.is_guest => Some(Kind::DepartedGuest),
             _ if slot.notes.is_ceded => Some(Kind::Ceded),
+            _ if slot.notes.is_outdated => Some(Kind::Outdated),
+            _ if slot.notes.is_guest => Some(Kind::Guest),
             backed => backed.map(|_| Kind::Mirror),
         }
     }

@@ -80,6 +80,7 @@ impl HostTier {
     pub fn pass(&mut self, seconds: u32) {
         self.now += seconds;
         self.end_promises();
+        self.offer_paused();
     }
 
     /// How long blocks stayed, and after how long they were requested again.

@@ -75,8 +75,13 @@ fn a_pinned_prompt_is_not_evicted() {
     for number in 2..2 + u32::try_from(3 * 128 / blocks).unwrap() {
         _ = serve(&engine, &prompt(&cluster, number).0);
     }
-    await_that("what is not pinned is evicted", || Ok((held(&first.1).0 == 0).then_some(()))).unwrap();
-    assert_eq!(held(&pinned.1), (blocks, blocks));
+    let at_own_node = |file: &str| {
+        let found = cluster.operator(&["lookup", "--prompt", file]).unwrap();
+        let mut holders = found["prefixes"][0]["holders"].as_array().unwrap().iter();
+        holders.find(|holder| holder["holder"] == "node-1/host").map_or(0, |holder| holder["blocks"].as_u64().unwrap())
+    };
+    await_that("what is not pinned is evicted", || Ok((at_own_node(&first.1) == 0).then_some(()))).unwrap();
+    assert_eq!(at_own_node(&pinned.1), blocks);
 }
 
 #[test]

@@ -159,3 +159,18 @@ fn a_lowered_quota_waits_for_the_tier_below() {
     tier.trim(account, 2);
     assert_eq!(here(&tier, 1), [2, 3, 4, 5]);
 }
+
+#[test]
+fn a_tenant_s_guests_stay_within_its_quota_and_replace_none_of_its_blocks_here() {
+    let mut tier = tier(&[(100, Some(4)), (100, Some(2))]);
+    store(&mut tier, 1, 0..2);
+    store(&mut tier, 2, 0..2);
+    for (of, number) in (10..20).flat_map(|number| [(1, number), (2, number)]) {
+        if let Reservation::Granted(slot) = tier.reserve_guest(owner(of), &hash(of, number)) {
+            tier.commit(slot, Checksum::from_u64(0)).unwrap();
+        }
+    }
+    assert_eq!([here(&tier, 1), here(&tier, 2)], [vec![0, 1, 18, 19], vec![0, 1]]);
+    store(&mut tier, 1, 2..4);
+    assert_eq!(here(&tier, 1), [0, 1, 2, 3]);
+}
