@@ -23,6 +23,8 @@ pub(crate) struct Checkpoints {
     rule: HitRule,
     /// Nodes that have a tail of the block at a position.
     tails: HashMap<(usize, Tail), Vec<NodeId>>,
+    /// The last inner end that a node has, and the number of full blocks before it.
+    inner_end: Option<(usize, BlockHash)>,
 }
 
 impl Checkpoints {
@@ -30,11 +32,12 @@ impl Checkpoints {
     pub(crate) async fn look_up(client: &MetadataClient, prefix: &Prefix) -> anyhow::Result<Self> {
         let sampled = SampledTiers::find(client).await?;
         let found = sampled.look_up(&prefix.blocks).await?;
-        let mut known = Self { found, rule: prefix.key.hit_rule(), tails: HashMap::new() };
+        let mut known = Self { found, rule: prefix.key.hit_rule(), tails: HashMap::new(), inner_end: None };
         let blocks: Vec<_> = prefix.blocks.iter().enumerate().take(known.matched()).collect();
         for tail in known.rule.tails() {
             for batch in blocks.chunks(LOOKUPS_MAX) {
-                let nodes = try_join_all(batch.iter().map(|(_, block)| nodes_with(client, block, tail))).await;
+                let nodes =
+                    try_join_all(batch.iter().map(|(_, block)| nodes_with(client, tail.slots(block).collect()))).await;
                 let keys = batch.iter().map(|(at, _)| (*at, tail.clone()));
                 known.tails.extend(keys.zip(nodes.context("cannot look the prompt's tails up")?));
             }
@@ -45,7 +48,31 @@ impl Checkpoints {
                 }
             }
         }
+        known.add_inner_ends(client, prefix).await?;
         Ok(known)
+    }
+
+    /// Looks for inner ends near the end of what nodes have. Their tails count for the block before them.
+    async fn add_inner_ends(&mut self, client: &MetadataClient, prefix: &Prefix) -> anyhow::Result<()> {
+        let near = self.matched().saturating_sub(1)..=self.matched();
+        let ends: Vec<_> = prefix.inner_ends.iter().filter(|(blocks, _)| near.contains(blocks)).collect();
+        for batch in ends.chunks(LOOKUPS_MAX) {
+            let nodes = try_join_all(batch.iter().map(|(_, end)| nodes_with(client, self.rule.inner_slots(end)))).await;
+            for ((blocks, end), nodes) in batch.iter().zip(nodes.context("cannot look the prompt's tails up")?) {
+                if !nodes.is_empty() {
+                    self.inner_end = Some((*blocks, *end));
+                }
+                for tail in self.rule.tails().iter().filter(|_| *blocks > 0) {
+                    self.tails.entry((blocks - 1, tail.clone())).or_default().extend(nodes.iter().cloned());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The hash of the inner end with which the longest usable prefix ends, if it has one.
+    pub(crate) fn inner_end(&self) -> Option<BlockHash> {
+        self.inner_end.filter(|(blocks, _)| *blocks == self.longest()).map(|(_, end)| end)
     }
 
     /// Usable blocks of a holder. The tails may be in any tier of its node. An engine is taken to have those that any
@@ -76,8 +103,8 @@ impl Checkpoints {
     }
 }
 
-async fn nodes_with(client: &MetadataClient, block: &BlockHash, tail: &Tail) -> Result<Vec<NodeId>, MetadataError> {
-    let slots: Vec<_> = tail.slots(block).map(|slot| slot.index_key()).collect();
+async fn nodes_with(client: &MetadataClient, slots: Vec<BlockHash>) -> Result<Vec<NodeId>, MetadataError> {
+    let slots: Vec<_> = slots.iter().map(BlockHash::index_key).collect();
     let nodes = client.lookup(&slots, DEADLINE).await?.into_iter().filter_map(|(grant, count)| match grant.key {
         HolderKey::Node { node, .. } if count as usize == slots.len() => Some(node),
         _ => None,

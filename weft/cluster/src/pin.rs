@@ -89,8 +89,11 @@ pub(crate) async fn pin(args: &PinArgs) -> anyhow::Result<()> {
                 prompt.hash(cluster, &operator.cluster, &roster, Salted::Tenant(tenant), Extent::Covering).await?;
             let mut has_checkpoint = true;
             for prefix in hashed.prefixes.iter_mut().filter(|prefix| prefix.key.hit_rule().has_tails()) {
-                let listed = Checkpoints::look_up(&newest, prefix).await?.longest();
-                has_checkpoint &= select_tails(prefix, listed);
+                let known = Checkpoints::look_up(&newest, prefix).await?;
+                has_checkpoint &= select_tails(prefix, known.longest());
+                if let Some(end) = known.inner_end() {
+                    prefix.select_inner_end(&end);
+                }
             }
             let prefixes = hashed.filled()?;
             let keys = pinnable(&prefixes)?;
@@ -132,6 +135,7 @@ fn select_tails(prefix: &mut Prefix, listed: usize) -> bool {
     let first = *prefix.key.hit_rule().checkpoints_for(end.saturating_sub(1)).start();
     prefix.select_tails(listed..=listed);
     prefix.select_tails(first..=end);
+    prefix.select_inner_ends(2);
     listed >= first.max(1)
 }
 
@@ -360,7 +364,7 @@ mod tests {
             let model_key = ModelKey { layout: layout.into(), ..ModelKey::default() };
             let blocks = BlockHasher::new(&model_key).prefix(&[7; 200]);
             let contract = Contract { model_key: model_key.clone(), ..Contract::default() };
-            Prefix { contract, key: model_key, blocks, tails: Vec::new(), owner: Owner::NOBODY }
+            Prefix { contract, key: model_key, blocks, inner_ends: Vec::new(), tails: Vec::new(), owner: Owner::NOBODY }
         });
         let keys = [one.keys(), other.keys()];
         assert_eq!(pinnable(&[one, other]).unwrap(), keys.concat());

@@ -111,7 +111,9 @@ pub(crate) struct Prefix {
     pub(crate) key: ModelKey,
     /// Full blocks of the prompt, from token 0.
     pub(crate) blocks: Vec<BlockHash>,
-    /// Slots of the tails that a command has selected.
+    /// Its inner ends, each with the number of full blocks before it, if hits may have such ends and its tokens are known.
+    pub(crate) inner_ends: Vec<(usize, BlockHash)>,
+    /// Slots of the tails, and of the inner ends, that a command has selected.
     pub(crate) tails: Vec<BlockHash>,
     /// Owner of the blocks.
     pub(crate) owner: Owner,
@@ -138,7 +140,7 @@ impl Hashed {
 
     /// The prompt under each model key for which it fills a block, including those of further hosts of the engines.
     pub(crate) fn filled(&self) -> Result<Vec<Prefix>, Fault> {
-        let filled = self.prefixes.iter().filter(|prefix| !prefix.blocks.is_empty());
+        let filled = self.prefixes.iter().filter(|prefix| !prefix.is_empty());
         let filled: Vec<Prefix> = filled.flat_map(Prefix::at_all_hosts).collect();
         match filled.is_empty() {
             true => Err(Fault::Usage(format!(
@@ -157,6 +159,11 @@ impl Prefix {
         Contract { model_key: self.key.clone(), ..Contract::default() }.id().to_string()
     }
 
+    /// Whether the prompt is too short for any hit.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.blocks.is_empty() && self.inner_ends.is_empty()
+    }
+
     /// Tokens in a block.
     pub(crate) fn block_size(&self) -> BlockSize {
         self.contract.model_key.block_tokens
@@ -170,7 +177,7 @@ impl Prefix {
             let hasher = BlockHasher::new(&contract.model_key);
             let [blocks, tails] = [&self.blocks, &self.tails]
                 .map(|hashes| hashes.iter().map(|hash| hasher.named(hash.as_bytes())).collect());
-            Self { key: contract.model_key.clone(), contract, blocks, tails, owner: self.owner }
+            Self { key: contract.model_key.clone(), contract, blocks, inner_ends: Vec::new(), tails, owner: self.owner }
         });
         std::iter::once(self.clone()).chain(further)
     }
@@ -180,6 +187,20 @@ impl Prefix {
         let selected: HashSet<_> = self.tails.iter().copied().collect();
         let slots = self.key.hit_rule().slots(&self.blocks, ends);
         self.tails.extend(slots.into_iter().filter(|slot| !selected.contains(slot)));
+    }
+
+    /// Also selects so many of its last inner ends, with their tails.
+    pub(crate) fn select_inner_ends(&mut self, count: usize) {
+        let rule = self.key.hit_rule();
+        let last = &self.inner_ends[self.inner_ends.len().saturating_sub(count)..];
+        self.tails.extend(last.iter().flat_map(|(_, end)| rule.inner_slots(end)));
+    }
+
+    /// Also selects this one, unless it is selected.
+    pub(crate) fn select_inner_end(&mut self, end: &BlockHash) {
+        if !self.tails.contains(end) {
+            self.tails.extend(self.key.hit_rule().inner_slots(end));
+        }
     }
 
     /// The blocks, then the selected tails.
@@ -270,6 +291,9 @@ impl PromptArgs {
         for (contract, key) in keys {
             let hasher = BlockHasher::new(&key.with_salt(with_public.as_ref().unwrap_or(&salt)));
             let mut blocks = hasher.prefix_around(own, |block| detours.contains(&block.name()));
+            let ends = key.hit_rule().unit().map(|unit| hasher.all_inner_ends(own, &blocks, unit)).unwrap_or_default();
+            let mut inner_ends: Vec<_> =
+                ends.into_iter().map(|(tokens, end)| (tokens / key.block_tokens.tokens(), end)).collect();
             let names = names_of(contract).filter(|_| !is_adapter).chain(is_adapter.then_some(&model));
             let found = match &scan {
                 Some(scan) => EngineBlocks::find(cluster, &roster, scan, (names, key), &salt).await,
@@ -300,6 +324,7 @@ impl PromptArgs {
             for blocks in std::iter::once(blocks).chain(turns) {
                 prefixes.push(Prefix {
                     blocks,
+                    inner_ends: std::mem::take(&mut inner_ends),
                     contract: contract.clone(),
                     key: key.clone(),
                     tails: Vec::new(),
@@ -612,7 +637,14 @@ mod tests {
         let contract = Contract { model_key: key("l:host0of2"), ..Contract::default() };
         let key_now = contract.model_key.clone();
         let blocks = vec![BlockHash::from_bytes([7; 32])];
-        let first = Prefix { contract, key: key_now, tails: blocks.clone(), blocks, owner: Owner::NOBODY };
+        let first = Prefix {
+            contract,
+            key: key_now,
+            tails: blocks.clone(),
+            blocks,
+            inner_ends: Vec::new(),
+            owner: Owner::NOBODY,
+        };
         let hashed = Hashed { model: "m".to_owned(), tokens: 70, prefixes: vec![first] };
         let filled = hashed.filled().unwrap();
         let names: Vec<_> =

@@ -61,8 +61,14 @@ pub(crate) async fn run(args: &PushArgs) -> anyhow::Result<()> {
                 hashed.prefixes.retain(|prefix| is_loaded_at(&roster, to, prefix));
             }
             for prefix in hashed.prefixes.iter_mut().filter(|prefix| prefix.key.hit_rule().has_tails()) {
+                let known = Checkpoints::look_up(&cluster.newest().await?, prefix).await?;
+                if let Some(end) = known.inner_end() {
+                    prefix.blocks.truncate(known.longest());
+                    prefix.select_inner_end(&end);
+                    continue;
+                }
                 // The directory does not list what the bucket has.
-                let end = match Checkpoints::look_up(&cluster.newest().await?, prefix).await?.longest() {
+                let end = match known.longest() {
                     0 => prefix.blocks.len(),
                     listed => listed,
                 };

@@ -81,7 +81,9 @@ impl ScopeArgs {
                 PromptArgs { input: self.input.clone(), model: self.model.clone(), tokenizer: self.tokenizer.clone() };
             let hashed =
                 prompt.hash_under(cluster, args, &stored, self.tenant.as_ref().into(), Extent::AllTurns).await?;
-            let slots = |prefix: &Prefix| prefix.blocks.len() * (1 + prefix.key.hit_rule().slots_per_block());
+            let slots = |prefix: &Prefix| {
+                (prefix.blocks.len() + prefix.inner_ends.len()) * (1 + prefix.key.hit_rule().slots_per_block())
+            };
             let blocks: usize = hashed.filled()?.iter().map(slots).max().unwrap_or(0);
             if blocks > BLOCKS_MAX {
                 return Err(Fault::Usage(format!(
@@ -93,8 +95,9 @@ impl ScopeArgs {
             let mut blocks = Vec::new();
             // The turns of a chat have most blocks in common.
             let mut selected = HashSet::new();
-            for mut prefix in hashed.prefixes.into_iter().filter(|prefix| !prefix.blocks.is_empty()) {
+            for mut prefix in hashed.prefixes.into_iter().filter(|prefix| !prefix.is_empty()) {
                 prefix.select_tails(0..=prefix.blocks.len());
+                prefix.select_inner_ends(usize::MAX);
                 for prefix in prefix.at_all_hosts() {
                     contracts.extend(Some(prefix.contract.id()).filter(|contract| !contracts.contains(contract)));
                     blocks.extend(prefix.with_tails().into_iter().filter(|block| selected.insert(*block)));

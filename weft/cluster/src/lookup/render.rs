@@ -129,7 +129,14 @@ mod tests {
         let contract = Contract { model_key: model_key.clone(), ..Contract::default() };
         let key = model_key;
         let owner = weft_types::Owner::NOBODY;
-        let prefix = Prefix { contract, key, blocks: vec![BlockHash::ROOT; blocks], tails: Vec::new(), owner };
+        let prefix = Prefix {
+            contract,
+            key,
+            blocks: vec![BlockHash::ROOT; blocks],
+            inner_ends: Vec::new(),
+            tails: Vec::new(),
+            owner,
+        };
         let key = HolderKey::Node { node: "n1".parse().unwrap(), tier: Tier::Host };
         let holder = HolderId::new(3);
         let generation = Generation::new(1);
