@@ -33,7 +33,8 @@ impl UnderKey {
         residency: &dyn Residency,
     ) -> Self {
         let rule = key.hit_rule();
-        if rule.has_tails() {
+        // An engine announces the inner end of its prompt as a last block.
+        if rule.has_tails() && rule.unit().is_none() {
             blocks.truncate(tokens.saturating_sub(1) as usize / key.block_tokens.tokens());
         }
         let mut under =

@@ -1,7 +1,7 @@
 //! Narrows what nodes hold of a prompt to what is usable, for model keys with tails.
 //!
 //! A tier that lists only a sample of its blocks lists hardly any tails. It is taken to have those at the end of its
-//! blocks, as it does if a conversation goes on.
+//! blocks, as it does if a conversation goes on. So is any tier if hits may end inside a block: routers cannot name those ends.
 
 use std::collections::{HashMap, HashSet};
 
@@ -36,7 +36,8 @@ impl Holdings {
         let (matches, roster) = residency.lookup(&[Level::SAMPLED]);
         let sampled: HashSet<_> = matches.iter().filter_map(|found| holder(&roster, found.holder)).collect();
         for ((node, tokens), tiers) in self.nodes.iter_mut().zip(&mut self.tiers) {
-            let assumed = |tier, tokens: u32| match sampled.contains(&HolderKey::Node { node: node.clone(), tier }) {
+            let is_sampled = |tier| sampled.contains(&HolderKey::Node { node: node.clone(), tier });
+            let assumed = |tier, tokens: u32| match rule.unit().is_some() || is_sampled(tier) {
                 true => tokens.min(loadable),
                 false => 0,
             };

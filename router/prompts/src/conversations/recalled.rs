@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use weft_types::{Anchor, BlockHash, Conversation, EnginePrompt};
+use weft_types::{Anchor, BlockHash, BlockSize, Conversation, EnginePrompt};
 
 use super::anchors::blocks_before;
 use super::reach::{Continuation, Reach};
@@ -42,6 +42,10 @@ impl Recalled {
     /// The blocks that the prompt is expected to begin with.
     pub fn blocks(&self) -> &[BlockHash] {
         &self.before.blocks[..self.blocks]
+    }
+
+    pub(super) fn keep_full_blocks(&mut self, size: BlockSize) {
+        self.blocks = self.blocks.min((self.before.tokens / size.get()) as usize);
     }
 
     /// Number of leading chunks of the prompt that they stand for.

@@ -3,7 +3,7 @@
 //! Fingerprints begin with the tools. So if that pair of tools and system prompt is new, the system prompt is also looked up and
 //! remembered alone, like a conversation of its own. The engine's blocks then show which of both lookups was right.
 
-use weft_types::{BlockHash, Conversation, EnginePrompt};
+use weft_types::{BlockHash, BlockSize, Conversation, EnginePrompt};
 
 use super::recalled::{Recalled, common_blocks, describe};
 use crate::content::{Order, Outline};
@@ -34,6 +34,13 @@ impl Recollection {
         let alone = outline.system.as_deref().filter(|_| is_new);
         let (system, order) = alone.map(recall_system).unwrap_or_default();
         Self { whole, system, has_new_head: alone.is_some(), order }
+    }
+
+    /// Leaves out the inner end of an earlier request, which its engine has announced like a block.
+    pub(crate) fn keep_full_blocks(&mut self, size: BlockSize) {
+        for recalled in self.whole.iter_mut().chain(&mut self.system) {
+            recalled.keep_full_blocks(size);
+        }
     }
 
     /// The earlier request that has the most in common with the prompt, as far as content shows.

@@ -82,7 +82,11 @@ impl Prompt {
     /// Looks the prompt up by what is known of earlier requests, under each key for which it has no better blocks.
     pub(super) async fn recall(&mut self, model: &Model, is_text: bool, finder: &Finder, residency: &dyn Residency) {
         for key in &model.keys {
-            self.recalled.push(finder.find(key_number(key), &self.outline, is_text).await);
+            let mut recalled = finder.find(key_number(key), &self.outline, is_text).await;
+            if key.hit_rule().unit().is_some() {
+                recalled.keep_full_blocks(key.block_tokens);
+            }
+            self.recalled.push(recalled);
         }
         self.under.resize_with(model.keys.len(), || None);
         for ((key, recalled), under) in model.keys.iter().zip(&self.recalled).zip(&mut self.under) {
