@@ -155,7 +155,10 @@ impl SentRequest {
 
     /// Counts it for the report, once it has ended.
     pub(crate) fn close_account(&mut self, outcome: Outcome) {
-        let Some((account, accounting)) = self.account.take() else { return };
+        let Some((mut account, accounting)) = self.account.take() else { return };
+        if let Some(handed) = &self.handed_over {
+            account.handed_over(handed.hit_tokens);
+        }
         let was_answered = self.ttft.is_some() || outcome == Outcome::Answered;
         // What another engine has just computed for it is no hit.
         let is_own = self.handed_over.is_none();

@@ -85,6 +85,9 @@ pub struct HandedOver {
     pub tokens: u32,
     /// How long that took.
     pub seconds: f64,
+    /// Leading tokens that it was expected to have cached.
+    #[serde(skip)]
+    pub hit_tokens: u32,
     /// Terms on which it was picked, if it sends the blocks to the other endpoint itself.
     #[serde(skip)]
     pub terms: Option<Terms>,

@@ -88,6 +88,15 @@ impl Account {
         known.elsewhere = others.filter(|tokens| *tokens > known.apart).fold(known.elsewhere, u32::max);
     }
 
+    /// Another engine has computed all but so many leading tokens for it. Nodes had the rest only because of that.
+    pub(crate) fn handed_over(&mut self, hit_tokens: u32) {
+        let known = &mut self.known;
+        for reach in [&mut known.elsewhere, &mut known.seen, &mut self.in_memory] {
+            *reach = hit_tokens.min(*reach);
+        }
+        known.loadable = hit_tokens;
+    }
+
     /// How the client has changed its prefix, in the router's count of tokens.
     pub(crate) fn broken(&self) -> Option<Break> {
         let changed = self.lineage.changed.as_ref()?;

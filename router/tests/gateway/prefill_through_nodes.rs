@@ -69,6 +69,7 @@ async fn a_busy_engine_answers_a_prompt_that_another_computed() {
     // Prompts that another engine computed count neither as hits nor as misses.
     world.cluster.metric("weft_router_prompt_tokens_total 0").await;
     world.cluster.metric("weft_router_matched_tokens_total{source=\"peer\"} 0").await;
+    world.cluster.metric("weft_router_prefill_tokens_total{source=\"computed\"} 3001").await;
 }
 
 #[tokio::test]

@@ -27,6 +27,7 @@ use crate::exchange::Booking;
 pub(super) struct Prefill {
     computes: Served,
     terms: Terms,
+    hit_tokens: u32,
     begun: Instant,
     booking: Booking,
 }
@@ -45,8 +46,7 @@ impl Gateway {
     fn sends(&self, prefill: Prefill, routing: &Routing) -> HandedOver {
         let Prefill { computes, terms, .. } = &prefill;
         self.history.sent(routing.space(), &routing.prompt.outline.fingerprints, computes.endpoint.number());
-        let unsure = routing.prompt.tokens.saturating_sub(terms.computed_tokens);
-        HandedOver { terms: Some(*terms), ..prefill.done(terms.computed_tokens, unsure) }
+        HandedOver { terms: Some(*terms), ..prefill.done(terms.computed_tokens, prefill.hit_tokens) }
     }
 }
 
@@ -59,7 +59,9 @@ impl Prefill {
     fn begin(gateway: &Gateway, routing: &Routing, decision: &Decision) -> Option<Self> {
         let booking = Booking { fleet: Arc::clone(&gateway.fleet), ticket: decision.ticket };
         let computes = routing.model.served_by(decision.endpoint())?.clone();
-        Some(Self { computes, terms: *decision.terms(), begun: Instant::now(), booking })
+        let terms = *decision.terms();
+        let hit_tokens = routing.prompt.tokens.saturating_sub(terms.computed_tokens);
+        Some(Self { computes, terms, hit_tokens, begun: Instant::now(), booking })
     }
 
     /// Waits for the prompt to be computed, until the timeout.
@@ -76,6 +78,6 @@ impl Prefill {
         self.booking.fleet.lock().first_token_unsure(Instant::now(), self.booking.ticket, unsure);
         let endpoint = self.computes.endpoint.id.clone();
         let seconds = self.begun.elapsed().as_secs_f64();
-        HandedOver { endpoint, tokens, seconds, terms: None }
+        HandedOver { endpoint, tokens, seconds, hit_tokens: self.hit_tokens, terms: None }
     }
 }
