@@ -23,6 +23,9 @@ def report_off(
     engine is still attached, ``url`` has to be the same as there.
     """
 
+def chooses_newest(socket: str | PathLike[str], newest: Contract, former: Contract) -> bool | None:
+    """Ask the node whether to attach with the newest layout, or with that of earlier releases; ``None`` if no node says."""
+
 class Identity:
     """All that an engine's KV bytes depend on: a digest, and the settings that it covers, which operators are shown."""
 
@@ -99,6 +102,10 @@ class BlockHasher:
 
         ``extra``: what else the KV of a block depends on (images, for example), by the block's number in ``tokens``.
         """
+    def inner_ends(
+        self, tokens: Sequence[int], unit: int, *, before: int, parent: bytes | None, extra: Mapping[int, Sequence[bytes]]
+    ) -> list[bytes]:
+        """Hash the inner ends of one block, of which ``tokens`` are known: one for each ``unit`` of them."""
     def named(self, names: Iterable[bytes]) -> list[bytes]:
         """Hash blocks for which the engine gives names instead of tokens.
 
@@ -137,6 +144,9 @@ class Lookup:
     @property
     def has_room(self) -> bool:
         """Whether the node can take the skipped blocks that it lacks without evicting others."""
+    @property
+    def inner_end(self) -> int | None:
+        """Tokens from token 0 at which the hit ends, if that is inside the last pinned block."""
     @property
     def seconds(self) -> float:
         """How long the answer took: 0 before it, and after the release."""
@@ -185,6 +195,10 @@ class Client:
 
         ``skip``: leading blocks that the engine has. They count as used, but are not fetched; the lookup begins after them.
         """
+    def lookup_within(
+        self, blocks: Iterable[bytes], deadline: float, *, skip: int, ends: Mapping[int, bytes], had_tokens: int
+    ) -> Lookup:
+        """As ``lookup_usable``, for a hit that may also have one of these inner ``ends`` beyond ``had_tokens``."""
     def load(self, blocks: Iterable[bytes], out: Buffer, deadline: float) -> int:
         """Load the longest leading run of ``blocks`` into ``out``, a row for each. Returns how many were loaded."""
     def store(self, blocks: Iterable[bytes], rows: Buffer) -> Stored:

@@ -51,6 +51,8 @@ class Settings:
     """Most of the node's memory that a rank registers with its GPU's driver. Each GiB may take 2 MiB of the GPU, and 0.1 s."""
     tails: bool = False
     """Store windows only where prompts end and branch, also for models of which earlier releases have stored all pages."""
+    layout: str = ""
+    """vLLM: ``newest``, or ``former``, that of earlier releases. Default: the newest, unless the cluster only has the former."""
     verify_share: float = 0.005
     """Tokens that are computed and compared with stored ones, for each loaded token. 0: no samples; 1: every hit."""
     publish_tiers: bool = True
@@ -61,6 +63,9 @@ class Settings:
     def __post_init__(self) -> None:
         if self.assume_tested not in (True, False):
             message = f"assume_tested is {self.assume_tested!r}: expected true or false, without quotes"
+            raise ValueError(message)
+        if self.layout not in ("", "newest", "former"):
+            message = f'layout is {self.layout!r}: expected "newest" or "former"'
             raise ValueError(message)
         if not isinstance(self.verify_share, int | float) or not 0 <= self.verify_share <= 1:
             message = f"verify_share is {self.verify_share!r}: expected a number from 0 (never) to 1 (every hit)"

@@ -69,6 +69,13 @@ class Verdicts:
         """Whether some block has to be checked before it is used."""
         return bool(self._disputed or self._doubted)
 
+    def without_suspects(self, blocks: dict[int, bytes]) -> dict[int, bytes]:
+        """Leave out those of these blocks that are wrong or in question."""
+        if not (self.wrong or self.has_questions):
+            return blocks
+        kinds = self.wrong, self._disputed, self._doubted
+        return {key: block for key, block in blocks.items() if not any(block[:NAME_BYTES] in names for names in kinds)}
+
     def first_wrong(self, hashes: Sequence[bytes], start: int = 0) -> int | None:
         """Return the position of the first block from ``start`` on that has a detour."""
         wrong = self.wrong

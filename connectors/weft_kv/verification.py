@@ -52,6 +52,13 @@ class Comparison:
         return self.deviation > self.tolerance
 
     @staticmethod
+    def of_parts(parts: Sequence[Comparison | None]) -> Comparison | None:
+        """Return the worst result of the parts of some blocks; ``None`` if one has none, and no other differs."""
+        results = [part for part in parts if part]
+        decisive = [one for one in results if one.is_mismatch] or (results if len(results) == len(parts) else [])
+        return min(decisive, key=lambda one: (one.right_blocks, -one.deviation), default=None)
+
+    @staticmethod
     def of_blocks(results: Sequence[tuple[float, float]]) -> Comparison | None:
         """Sum up the deviation and the tolerance of each of some consecutive blocks."""
         for number, (found, allowed) in enumerate(results):

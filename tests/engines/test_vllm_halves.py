@@ -23,6 +23,7 @@ from weft_kv.vllm.orders import LoadOrder, SaveOrder, Transfer
 from weft_kv.vllm.plan import make_plan
 from weft_kv.vllm.worker import WorkerHalf
 from weft_kv.vllm.worker.pages import Pages
+from weft_kv.vllm.worker.part import Part
 from weft_kv.withholding import Withholding
 
 from processes import await_that
@@ -113,7 +114,7 @@ class Halves(unittest.TestCase):
 
     def worker(self, names=None) -> WorkerHalf:
         pages = self.pages(torch.zeros(BLOCKS, HEADS, TOKENS, CONTENT, dtype=torch.int16))
-        worker = WorkerHalf(self.node, pages, None, Settings(deadline=60.0), names)
+        worker = WorkerHalf([Part(self.node, pages, None)], Settings(deadline=60.0), names)
         self.addCleanup(worker.close)
         return worker
 

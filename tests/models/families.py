@@ -21,7 +21,7 @@ WHOLE = {
     "deepseek_v3": Family("DeepSeek V3", "latent attention", "deepseek_v3", {}),
     "gemma3": Family("Gemma 3", "windows", "gemma3", {}),
     "gpt_oss": Family("gpt-oss", "windows", "gpt_oss", {}),
-    "gpt_oss_tails": Family("gpt-oss with `tails`", "windows", "gpt_oss", {"weft": {"tails": True}}),
+    "gpt_oss_former": Family("gpt-oss, former layout", "windows", "gpt_oss", {"weft": {"layout": "former"}}),
     "gemma4": Family("Gemma 4, large", "windows with larger pages", "gemma4", {}),
     "gemma4_small": Family("Gemma 4, small", "windows with smaller pages", "gemma4_small", {}),
     "qwen35": Family("Qwen 3.5", "linear attention", "qwen35", {}),

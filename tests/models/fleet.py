@@ -1,6 +1,7 @@
 """What the tests here have in common: a cluster of two nodes, tiny models, and engines that are attached to the nodes."""
 
 import itertools
+import json
 import os
 import random
 import shutil
@@ -83,6 +84,16 @@ class Fleet(unittest.TestCase):
     def weft(self, *args: str, text: str = "") -> subprocess.CompletedProcess:
         command = [self.cluster.weft, *args, "--state", str(self.cluster.state)]
         return subprocess.run(command, input=text, capture_output=True, text=True)
+
+    def about(self, command: str, prompt: list[int], *args: str) -> str:
+        done = self.weft(command, "--model", self.name, "--tokens", "-", *args, text=json.dumps(prompt))
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stdout
+
+    def indexed(self, prompt: list[int]) -> int:
+        """Return the usable tokens of a prompt that the cluster's index knows."""
+        prefixes = json.loads(self.about("lookup", prompt, "--json"))["prefixes"]
+        return max((holder["tokens"] for prefix in prefixes for holder in prefix["holders"]), default=0)
 
     def counter(self, metric: str):
         """Return a function for the growth of a metric of the first node."""

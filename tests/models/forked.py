@@ -147,6 +147,10 @@ def scheduler(llm):
     return llm.llm_engine.engine_core.engine_core.scheduler
 
 
+def block_tokens(llm) -> int:
+    return scheduler(llm).connector._scheduler._plan.block_tokens  # noqa: SLF001
+
+
 def offloading(llm):
     """Return the manager of vLLM's own offloading, if it has one."""
     half = getattr(scheduler(llm).connector, "connector_scheduler", None)

@@ -15,7 +15,7 @@ TURNS = (1000, 2000, 3000)
 class Sizes(Fleet):
     def test_bytes_a_token(self):
         print("\n| tiny model of | connector | vLLM's offloading | ratio |")
-        for family in (WHOLE[key] for key in ("llama", "gpt_oss", "gpt_oss_tails", "gemma4", "qwen35", "nemotron_h")):
+        for family in (WHOLE[key] for key in ("llama", "gpt_oss", "gpt_oss_former", "gemma4", "qwen35", "nemotron_h")):
             sizes = []
             for how in (connector, tier):
                 self.setUp()

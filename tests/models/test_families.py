@@ -1,16 +1,10 @@
 """Each family of models with the README's one flag: hits with the tokens that the engine's own cache gives."""
 
-import json
-
 from processes import await_that
 
 from families import WHOLE
 from fleet import Fleet, ids
-from forked import forget, generate, greedy, scheduler, settle
-
-
-def block_tokens(llm) -> int:
-    return scheduler(llm).connector._scheduler._plan.block_tokens  # noqa: SLF001
+from forked import block_tokens, forget, generate, greedy, scheduler, settle
 
 
 def free_pages(llm) -> int:
@@ -62,16 +56,6 @@ class Families(Fleet):
         if "model" in (speculative := settings.get("speculative_config", {})):
             settings["speculative_config"] = speculative | {"model": str(self.model(speculative["model"]))}
         return self.engine(family.model, **settings)
-
-    def about(self, command: str, prompt: list[int], *args: str) -> str:
-        done = self.weft(command, "--model", self.name, "--tokens", "-", *args, text=json.dumps(prompt))
-        self.assertEqual(done.returncode, 0, done.stderr)
-        return done.stdout
-
-    def indexed(self, prompt: list[int]) -> int:
-        """Return the usable tokens of a prompt that the cluster's index knows."""
-        prefixes = json.loads(self.about("lookup", prompt, "--json"))["prefixes"]
-        return max((holder["tokens"] for prefix in prefixes for holder in prefix["holders"]), default=0)
 
     def check(self, family):
         one, prompt = self.member(family), ids(1, 600)

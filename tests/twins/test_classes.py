@@ -44,7 +44,7 @@ def draw(seed: int) -> tuple[Scenario, str, dict, dict]:
         "enable_prefix_caching": kind == "recurrent" or chance.random() < 0.9,
     }
     vllm |= {"enable_lora": True, "max_loras": 3} if adapters else {}
-    weft = {"tails": True} if kind == "window" and chance.random() < 0.5 else {}
+    weft = {"layout": "former"} if kind == "window" and chance.random() < 0.5 else {}
     return Scenario(seed, adapters=adapters, images=chance.choice((0, 0, 2))), kind, vllm, weft
 
 

@@ -1,11 +1,16 @@
 """What the tests here have in common: a node, and engines that are attached to it."""
 
+import random
 import tempfile
 import unittest
 from pathlib import Path
 
 from engine import Engine, make_model
 from node import Node, await_that
+
+
+def ids(seed: int, count: int) -> list[int]:
+    return random.Random(seed).choices(range(500), k=count)
 
 
 class Fixture(unittest.TestCase):

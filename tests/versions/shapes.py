@@ -53,6 +53,7 @@ COMPRESSORS = [
 SPARSE = [latent(576, "uint8", cache_dtype_str="fp8_ds_mla", state_content_bytes=656), latent(132, "uint8")]
 KIMI_LINEAR = [state(960 * 1152, (3, 6144), (16, 128, 128))] * 3 + [latent(576, "bfloat16")]
 QWEN = [state(784 * 2048, (3, 5120), (24, 128, 128))] * 3 + [attention(2, 256)]
+INDEXED = [attention(1, 128, "float8_e4m3fn"), latent(128, "float8_e4m3fn", max_tp_shards=None)]
 TP2, PP2 = {"tensor_parallel_size": 2}, {"pipeline_parallel_size": 2}
 
 SHAPES = {
@@ -73,6 +74,7 @@ SHAPES = {
     ),
     "pipeline": Shape("Qwen 3.5 in a pipeline", "unequal stages", 784, QWEN * 3, PP2, pages=32),
     "gemma4": Shape("Gemma 4 31B", "windows with unequal pages", 64, [attention(4, 256, window=1024), attention(1, 512)] * 2, {}),
+    "minimax": Shape("MiniMax-M3", "heads for each rank, an indexer that all repeat", 128, INDEXED * 2, TP2),
     "fp8": Shape("Llama with fp8 KV", "full attention", 64, [attention(8, 128, "float8_e4m3fn")] * 4, {}),
     "context": Shape(
         "Kimi K2 with decode context parallelism",

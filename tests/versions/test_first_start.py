@@ -64,7 +64,7 @@ class FirstStart(Fixture):
             with mock.patch.object(config.aux_output_config, "enable_return_routed_experts", new=True):
                 return derive(config, *args)
 
-        with mock.patch("weft_kv.vllm.start.derive", derive_for_experts):
+        with mock.patch("weft_kv.vllm.identity.layouts.derive", derive_for_experts):
             self.cached(self.start(dict(SHORTEST)), PROMPT)
         await_that("the node shows it", lambda: "without --enable-return-routed-experts" in self.node.log.read_text())
 

@@ -1,19 +1,14 @@
 """KV caches that no CPU runs, with vLLM's own planner, scheduler and block pool, and weft's copier for GPUs."""
 
-import random
 import unittest
 from unittest import mock
 
 from engine import Engine
-from fixture import Fixture
+from fixture import Fixture, ids
 from node import Node, await_that
 from ranks import executor
 from shapes import SHAPES, Shape
 from test_gpu import use_stand_in
-
-
-def ids(seed: int, count: int) -> list[int]:
-    return random.Random(seed).choices(range(500), k=count)
 
 
 class Shapes(Fixture):

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Handle, Runtime};
-use weft_node_client::{AttachConfig, LoadedBlock, LoadedPrefix, NodeClient, Numbers, Profile};
+use weft_node_client::{AttachConfig, InnerEnd, LoadedBlock, LoadedPrefix, NodeClient, Numbers, Profile};
 use weft_types::{BlockHash, Incarnation, Owner, TenantId};
 
 use crate::attachment::Attachment;
@@ -228,6 +228,25 @@ impl Client {
     fn lookup_usable(&self, blocks: &Bound<'_, PyAny>, deadline: f64, skip: usize) -> PyResult<Lookup> {
         let deadline = duration(deadline)?;
         self.begin_lookup(blocks, move |client, blocks| async move { client.load_after(&blocks, skip, deadline).await })
+    }
+
+    /// As `lookup_usable`, for a hit that may also have one of these inner `ends`, by their tokens, beyond `had_tokens`.
+    #[pyo3(signature = (blocks, deadline, *, skip, ends, had_tokens))]
+    fn lookup_within(
+        &self,
+        blocks: &Bound<'_, PyAny>,
+        deadline: f64,
+        skip: usize,
+        ends: BTreeMap<u32, Vec<u8>>,
+        had_tokens: u32,
+    ) -> PyResult<Lookup> {
+        let deadline = duration(deadline)?;
+        let end = |(tokens, hash): (u32, Vec<u8>)| Ok(InnerEnd { tokens, hash: hashes::one(&hash)? });
+        let ends: Vec<_> = ends.into_iter().map(end).collect::<PyResult<_>>()?;
+        let blocks = hashes::from_python(blocks)?;
+        Ok(self.spawn_lookup(blocks.is_empty() && ends.is_empty(), move |client| async move {
+            client.load_within(&blocks, skip, (&ends, had_tokens), deadline).await
+        }))
     }
 
     /// Loads the longest leading run of `blocks` into `out`, a buffer of as many rows, within `deadline` seconds.
@@ -449,15 +468,23 @@ impl Client {
         load: impl FnOnce(AttachedClient, Vec<BlockHash>) -> F,
     ) -> PyResult<Lookup> {
         let blocks = hashes::from_python(blocks)?;
+        Ok(self.spawn_lookup(blocks.is_empty(), |client| load(client, blocks)))
+    }
+
+    fn spawn_lookup<F: Future<Output = LoadedPrefix> + Send + 'static>(
+        &self,
+        is_empty: bool,
+        load: impl FnOnce(AttachedClient) -> F,
+    ) -> Lookup {
         let answer = Arc::<PendingBlocks>::default();
-        let Some(client) = self.if_attached().filter(|_| !blocks.is_empty()) else {
+        let Some(client) = self.if_attached().filter(|_| !is_empty) else {
             answer.put(LoadedPrefix::default());
-            return Ok(Lookup::new(answer, None, self.block_bytes));
+            return Lookup::new(answer, None, self.block_bytes);
         };
         let put = Arc::clone(&answer);
-        let loading = load(client, blocks);
+        let loading = load(client);
         let task = self.handle.spawn(async move { put.put(loading.await) });
-        Ok(Lookup::new(answer, Some(task.abort_handle()), self.block_bytes))
+        Lookup::new(answer, Some(task.abort_handle()), self.block_bytes)
     }
 
     fn bytes_of(&self, blocks: &[BlockHash]) -> PyResult<usize> {

@@ -1,6 +1,7 @@
 //! Weft block hash v1 for Python: the same function as the router's and the node's, so that they agree by construction.
 
 use std::collections::HashMap;
+use std::num::NonZero;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -65,6 +66,23 @@ impl BlockHasher {
             chunks.map(hash).collect::<Vec<_>>()
         });
         Ok(hashes::to_python(py, &blocks))
+    }
+
+    /// Hashes the inner ends of one block, of which `tokens` are known: one for each `unit` of them. The other arguments
+    /// are as for `hash`, with `extra` by the number of the unit.
+    #[pyo3(signature = (tokens, unit, *, before, parent, extra))]
+    fn inner_ends<'py>(
+        &self,
+        py: Python<'py>,
+        tokens: Vec<u32>,
+        unit: NonZero<usize>,
+        before: usize,
+        parent: Option<&[u8]>,
+        extra: HashMap<usize, Vec<Vec<u8>>>,
+    ) -> PyResult<Vec<Bound<'py, PyBytes>>> {
+        let parent = Chained::new(before, parent.map_or(Ok(BlockHash::ROOT), hashes::one)?);
+        let extra = |number| extra.get(&number).cloned().unwrap_or_default();
+        Ok(hashes::to_python(py, &py.detach(|| self.inner.inner_ends(&parent, &tokens, unit.get(), extra))))
     }
 
     /// Hashes blocks for which the engine gives names instead of tokens.

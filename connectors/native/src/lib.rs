@@ -26,6 +26,7 @@ mod gpu;
 mod hasher;
 mod hashes;
 mod identity;
+mod layout;
 mod lookup;
 mod numbers;
 mod off;
@@ -72,6 +73,8 @@ mod _native {
     #[pymodule_export]
     use crate::verdicts::Verdicts;
 
+    #[pymodule_export]
+    use crate::layout::chooses_newest;
     #[pymodule_export]
     use crate::off::report_off;
 

@@ -8,7 +8,7 @@ use parking_lot::{Condvar, Mutex};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use tokio::task::AbortHandle;
-use weft_node_client::{LoadSource, LoadedBlock, LoadedPrefix};
+use weft_node_client::{InnerEnd, LoadSource, LoadedBlock, LoadedPrefix};
 
 use crate::buffer::Writable;
 
@@ -43,11 +43,12 @@ struct State {
     matched: usize,
     stored: usize,
     has_room: bool,
+    inner_end: Option<InnerEnd>,
 }
 
 impl PendingBlocks {
     /// Sets the answer, unless the lookup was released: its aborted task may still get here.
-    pub(crate) fn put(&self, LoadedPrefix { blocks, tails, matched, stored, has_room }: LoadedPrefix) {
+    pub(crate) fn put(&self, LoadedPrefix { blocks, tails, matched, stored, has_room, inner_end }: LoadedPrefix) {
         let blocks = blocks.into_iter().map(Arc::new).collect();
         let mut state = self.state.lock();
         if !state.done {
@@ -59,6 +60,7 @@ impl PendingBlocks {
                 matched,
                 stored,
                 has_room,
+                inner_end,
             };
             self.answered.notify_all();
         }
@@ -111,6 +113,12 @@ impl Lookup {
     #[getter]
     fn has_room(&self) -> bool {
         self.answer.state.lock().has_room
+    }
+
+    /// Tokens from token 0 at which the hit ends, if that is inside the last pinned block.
+    #[getter]
+    fn inner_end(&self) -> Option<u32> {
+        self.answer.state.lock().inner_end.map(|end| end.tokens)
     }
 
     /// How long the answer took: 0 before it, and after the release.

@@ -135,7 +135,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
         """Whether the connector is attached to the node."""
         if self._scheduler is not None:
             return self._scheduler.origins.is_attached
-        return self._worker is not None and self._worker.client.attached
+        return self._worker is not None and self._worker.is_attached
 
     # Scheduler side.
 
@@ -177,6 +177,8 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
             self._core.free_pages_at_once()
         if half := self._active:
             half.queue.check()
+            if half.hits.cache.has_windows_only_at_steps:
+                self._core.end_steps_at_branches()
             self._core.before_steps(self._add_probes)
 
     @hook()
@@ -286,7 +288,7 @@ class WeftConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]  # v
     @hook(lambda: False)
     def has_pending_block_frees(self) -> bool:
         """Whether the engine gets blocks back when saves end. It then waits instead of preempting a request."""
-        return self._scheduler is not None and self._scheduler.held.need_pages()
+        return self._scheduler is not None and self._scheduler.held.need_pages(is_urgent=True)
 
     @classmethod
     def get_required_kvcache_layout(cls, *_args: object, **_kwargs: object) -> str | None:

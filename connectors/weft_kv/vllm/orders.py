@@ -27,6 +27,17 @@ class Transfer:
         each = len(table) // len(self.hashes)
         return [table[block * each + page] for block in blocks for page in run.pages]
 
+    def followed_by(self, other: Transfer) -> Transfer:
+        """Join it with further blocks of its section."""
+        tables = {group: table + other.tables[group] for group, table in self.tables.items()}
+        return Transfer(self.section, self.hashes + other.hashes, tables)
+
+    def last(self, blocks: int) -> Transfer:
+        """Return so many of its last blocks."""
+        first = max(0, len(self.hashes) - blocks)
+        tables = {group: table[first * len(table) // len(self.hashes) :] for group, table in self.tables.items()}
+        return Transfer(self.section, self.hashes[first:], tables)
+
     def pages_from(self, block: int) -> list[int]:
         """Return the pages of all groups from one of the blocks on."""
         return [page for table in self.tables.values() for page in table[block * len(table) // len(self.hashes) :] if page]
@@ -57,6 +68,8 @@ class SaveOrder:
     """Blocks that the node has, and that were computed to verify them."""
     is_write_back: bool = False
     """Its pages were complete before this step, and the node knows of them (``backed_blocks``)."""
+    is_postponed: bool = False
+    """Its pages were complete before this step, too (``response_windows``)."""
     number: int = 0
 
 
@@ -67,6 +80,7 @@ class Orders(KVConnectorMetadata):  # type: ignore[misc]  # vLLM has no types he
     loads: list[LoadOrder] = field(default_factory=list)
     saves: list[SaveOrder] = field(default_factory=list)
     write_backs: list[SaveOrder] = field(default_factory=list)
+    """And other saves that need not wait for the step."""
     cancelled: list[int] = field(default_factory=list)
     """Numbers of earlier orders."""
     idle: bool = False

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from weft_kv.tails import Tail
 from weft_kv.vllm.internals.groups import Group
@@ -64,6 +64,15 @@ class Plan:
     ranks: Mapping[int, RankPlan]
     parts: Sequence[Sequence[RankCache]]
     """Ranks that have the same bytes of a block, and are on the same host."""
+    repeated: Plan | None = None
+    """That of the layers which all ranks have alike, if they differ in the others. These make a further part of each block."""
+    unit: int | None = None
+    """Tokens between the places inside a block at which a hit may end; ``None`` if it ends only with whole blocks."""
+
+    @property
+    def rank_bytes(self) -> int:
+        """What a rank copies of a slot."""
+        return self.ranks[0].slot_bytes + (self.repeated.rank_bytes if self.repeated else 0)
 
     @property
     def is_divisible(self) -> bool:
@@ -124,6 +133,12 @@ def make_plan(
         sections.append(Section(pages, Tail(range(first, first + count * writers), span), is_state))
         first += count * writers
     return Plan(groups, tokens, tuple(sections), {rank: RankPlan(sizes[rank], tuple(slots[rank])) for rank in sizes}, parts)
+
+
+def with_inner_ends(plan: Plan, unit: int) -> Plan:
+    """Let hits end at each multiple of ``unit`` tokens, if they need no window."""
+    has_only_states = bool(plan.tails) and all(section.is_state for section in plan.sections[1:])
+    return replace(plan, unit=unit) if has_only_states and unit < plan.block_tokens else plan
 
 
 def _block_tokens(groups: Sequence[Group], in_block: list[int], wanted: int) -> int:

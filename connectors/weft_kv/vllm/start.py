@@ -14,7 +14,7 @@ from weft_kv._native import Contract
 from weft_kv.attachment import endpoint_of
 from weft_kv.recalls import Recalls
 from weft_kv.settings import Settings
-from weft_kv.vllm.identity.contract import derive
+from weft_kv.vllm.identity import layouts
 from weft_kv.vllm.identity.origins import Origins
 from weft_kv.vllm.internals import versions
 from weft_kv.vllm.internals.core import Core, UnsupportedError
@@ -54,7 +54,7 @@ def engine(core: Core, config: VllmConfig, cache_manager: object, settings: Sett
 
     prefills = Prefills(origins.client)
     lookups = Lookups(origins.client, settings.load_deadline, shares_prefixes=plan.is_divisible and cache.caches_prefixes)
-    prefixes = Prefixes(origins, lookups, plan.block_tokens, cache.hash_tokens, config.num_prefill_lookahead_tokens)
+    prefixes = Prefixes(origins, lookups, plan, cache.hash_tokens, config.num_prefill_lookahead_tokens)
     hits = Hits(prefixes, lookups, Loads(plan, cache, held, prefills), cache, queue, is_one_of_several(core, config))
 
     # The nodes of further hosts could not recall their parts: the scheduler is not attached to them.
@@ -74,7 +74,8 @@ def engine(core: Core, config: VllmConfig, cache_manager: object, settings: Sett
 
 def _attach(core: Core, config: VllmConfig, cache: KvCache, settings: Settings) -> tuple[Plan, Origins]:
     data_rank = data_rank_of(config)
-    plan, contracts = derive(config, cache.groups, core.on_ranks(describe_cache), settings)
+    layout = layouts.choose(config, cache, core.on_ranks(describe_cache), settings)
+    plan, contracts = layout.plan, layout.contracts
     contract = Contract(**contracts[host_of(config, settings)])
     device_blocks = (len(cache.pages) - 1) // max(1, sum(plan.sections[0].pages.values())) if cache.caches_prefixes else 0
     only_loads = config.kv_transfer_config.kv_role == "kv_consumer"

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,13 +14,13 @@ from weft_kv.vllm.internals import devices, support
 from weft_kv.vllm.internals.core import UnsupportedError
 from weft_kv.vllm.internals.layers import host_of
 from weft_kv.vllm.names import served_names
-from weft_kv.vllm.plan import is_uniform, make_plan
+from weft_kv.vllm.plan import is_uniform, make_plan, with_inner_ends
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
 
     from weft_kv.settings import Settings
-    from weft_kv.vllm.internals.groups import Group
+    from weft_kv.vllm.internals.kv_cache import KvCache
     from weft_kv.vllm.internals.layers import RankCache
     from weft_kv.vllm.plan import Plan
 
@@ -27,33 +28,79 @@ ORDER = "vllm-2"
 """Name of the byte order in a block, which ``pages`` defines. Change it with the order: stored blocks outlive an engine."""
 
 
-def derive(
-    config: VllmConfig, groups: Sequence[Group], ranks: Sequence[RankCache], settings: Settings
-) -> tuple[Plan, dict[str, dict[str, Any]]]:
-    """Return the plan, and for each host the arguments of its ``Contract``, the scheduler's first."""
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """A way to store an engine's KV cache."""
+
+    plan: Plan
+    contracts: dict[str, dict[str, Any]]
+    """For each host the arguments of its ``Contract``, the scheduler's first."""
+
+
+def derive(config: VllmConfig, cache: KvCache, ranks: Sequence[RankCache], settings: Settings) -> tuple[Layout, Layout]:
+    """Return the newest layout, and that of earlier releases. For most models they are equal."""
     ranks = sorted(ranks, key=lambda one: one.rank)
     _check(config, ranks, settings)
-    # Released versions have stored such caches, with their windows in every block.
-    is_simple = is_uniform(groups, ranks) and not _has_draft(config) and not _splits_context(config)
-    whole_windows = is_simple and not settings.tails
-    plan = make_plan(groups, ranks, _copies(config, ranks), settings.block_tokens, whole_windows=whole_windows)
-    hosts = list(dict.fromkeys(rank.host for rank in ranks))
+    is_simple = is_uniform(cache.groups, ranks) and not _has_draft(config) and not _splits_context(config)
+
+    def planned(own: Sequence[RankCache], copies: Mapping[int, int], *, whole_windows: bool = False) -> Plan:
+        return make_plan(cache.groups, own, defaultdict(int, copies), settings.block_tokens, whole_windows=whole_windows)
+
+    # Released versions have stored such caches with their windows in every block.
+    former = planned(ranks, _copies(config, ranks), whole_windows=is_simple and not settings.tails)
+    newest = planned(ranks, _copies(config, ranks))
+    if cache.has_inner_hits:
+        newest = with_inner_ends(newest, cache.hash_tokens)
+    if not newest.tails and (split := _split_repeated(config, ranks)):
+        own, repeated = split
+        everywhere = dict.fromkeys(range(len(cache.groups)), config.parallel_config.tensor_parallel_size)
+        newest = replace(planned(own, _copies(config, own)), repeated=planned(repeated, everywhere))
+
     aliases = served_names(config)
-    common = {
+    names = {
         "model": settings.model or Path(aliases[0]).name,
         "revision": settings.revision or _revision(config),
-        "block_tokens": plan.block_tokens,
         "aliases": aliases,
     }
-    shape = _simple_shape(config, plan, ranks) if is_simple else _any_shape(plan)
+
+    def layout(plan: Plan) -> Layout:
+        shape = _simple_shape(config, plan, ranks) if is_simple and not plan.repeated else _any_shape(plan)
+        return Layout(plan, _contracts(config, plan, names, shape))
+
+    return layout(newest), layout(former)
+
+
+def _contracts(config: VllmConfig, plan: Plan, names: dict[str, Any], shape: list[str]) -> dict[str, dict[str, Any]]:
+    hosts = list(dict.fromkeys(part[0].host for part in plan.parts))
     contracts = {}
     for number, host in enumerate(hosts):
-        here = [[rank.rank for rank in part] for part in plan.parts if part[0].host == host]
+        parts = _parts_at(host, plan, 0) + (_parts_at(host, plan.repeated, len(plan.ranks)) if plan.repeated else [])
         # The node of each host has other parts. `Contract::further_hosts` (types/src/contract.rs) reads this.
         place = [f"host{number}of{len(hosts)}"] if len(hosts) > 1 else []
-        layout = _layout(config, plan, shape, place)
-        contracts[host] = common | {"layout": layout, "parts": [(plan.ranks[part[0]].slot_bytes, part) for part in here]}
-    return plan, contracts
+        contracts[host] = names | {
+            "block_tokens": plan.block_tokens,
+            "layout": _layout(config, plan, shape, place),
+            "parts": parts,
+        }
+    return contracts
+
+
+def _parts_at(host: str, plan: Plan, first_rank: int) -> list[tuple[int, list[int]]]:
+    """Return the bytes of each part on a host, and its ranks, which the node numbers from ``first_rank``."""
+    here = [part for part in plan.parts if part[0].host == host]
+    return [(plan.ranks[part[0].rank].slot_bytes, [first_rank + rank.rank for rank in part]) for part in here]
+
+
+def _split_repeated(config: VllmConfig, ranks: Sequence[RankCache]) -> tuple[list[RankCache], list[RankCache]] | None:
+    """Divide each rank's layers into its own and those that all ranks have alike, such as an indexer, if each has both."""
+
+    def having(*, are_repeated: bool) -> list[RankCache]:
+        return [replace(rank, layers=tuple(one for one in rank.layers if one.is_repeated == are_repeated)) for rank in ranks]
+
+    own, repeated = having(are_repeated=False), having(are_repeated=True)
+    if _splits_context(config) or not all(rank.layers for rank in own + repeated):
+        return None
+    return (own, repeated) if math.gcd(*_copies(config, own).values()) < config.parallel_config.tensor_parallel_size else None
 
 
 def _check(config: VllmConfig, ranks: Sequence[RankCache], settings: Settings) -> None:
@@ -122,7 +169,9 @@ def _any_shape(plan: Plan) -> list[str]:
         for slot in section.values()
     ]
     parts = [[rank.rank for rank in part] for part in plan.parts]
-    return [f"S{fingerprint.of_text(repr((slots, parts)))[:16]}"]
+    # `Contract::gpus` (types/src/contract.rs) reads this.
+    repeated = ["repeated", *_any_shape(plan.repeated)] if plan.repeated else []
+    return [f"S{fingerprint.of_text(repr((slots, parts)))[:16]}", *repeated]
 
 
 def _layout(config: VllmConfig, plan: Plan, shape: list[str], place: list[str]) -> str:
@@ -152,6 +201,8 @@ def _layout(config: VllmConfig, plan: Plan, shape: list[str], place: list[str]) 
         parts.append(f"cp{parallel.prefill_context_parallel_size}x{parallel.decode_context_parallel_size}")
     if plan.tails:
         parts.append(tails.layout_of(plan.tails))
+    if plan.unit:
+        parts.append(f"inner{plan.unit}")
     if config.num_prefill_lookahead_tokens:
         parts.append(f"next{config.num_prefill_lookahead_tokens}")
     return ":".join(parts)

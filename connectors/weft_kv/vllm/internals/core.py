@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from weft_kv.errors import logged
-from weft_kv.vllm.internals import shutdown
+from weft_kv.vllm.internals import shutdown, versions
 from weft_kv.vllm.internals.objects import Request
 
 logger = logging.getLogger("vllm.weft")
@@ -169,6 +169,16 @@ class Core:
     def before_steps(self, prepare: Callable[[], None]) -> None:
         """Call a function before each further step is scheduled."""
         _precede(self.scheduler, "schedule", prepare)
+
+    def end_steps_at_branches(self) -> None:
+        """End a step where a request leaves an earlier prompt (``keep_tail``). vLLM does that only for recurrent models."""
+
+        def clip(call: Callable[..., object], request: Request, computed: int, count: int) -> object:
+            to_branch = request.shared_prefix_boundary - computed
+            return call(request, computed, to_branch if 0 < to_branch < count else count)
+
+        if self.config.scheduler_config.enable_chunked_prefill:
+            _wrap(self.scheduler, versions.clip_of(self.scheduler), clip)
 
     def before_resets(self, prepare: Callable[[], None]) -> None:
         """Call a function before each reset of the prefix cache, even one that running requests will prevent."""

@@ -28,6 +28,10 @@ class KvCache:
         self.groups = groups_of(manager)
         self.hash_tokens: int = self._pool.hash_block_size
         """Tokens of each of vLLM's own hashes."""
+        self.has_inner_hits: bool = getattr(manager.coordinator, "enable_partial_hash_hits", False)
+        """Whether the engine keeps a recurrent state after any of these, also inside a page (``--prefix-match-unit``)."""
+        self.has_windows_only_at_steps = any(hasattr(one, "tail_tokens") for one in manager.coordinator.single_type_managers)
+        """Whether a drafter has pages only for the window at the end of each step, as DFlash and DSpark from vLLM 0.35 on."""
         self.caches_prefixes: bool = manager.enable_caching
         self.has_events: bool = self.caches_prefixes and self._pool.enable_kv_cache_events
         self.retention_interval: int | None = manager.kv_cache_config.prefix_cache_retention_interval

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import torch
 from vllm.config import VllmConfig
-from vllm.v1.kv_cache_interface import AttentionSpec, KVCacheConfig, group_kernel_blocks
+from vllm.v1.kv_cache_interface import AttentionSpec, KVCacheConfig, MLAAttentionSpec, group_kernel_blocks
 
 from weft_kv.settings import Settings
 from weft_kv.vllm.internals import versions
@@ -28,6 +28,12 @@ class Layer:
     """Different parts that tensor parallelism makes of it at most, if vLLM says so. Further ranks have copies."""
     planes: str | None = None
     """Set if a page has all keys first, then all values, in an order that only the kernels know: a mark of that order."""
+    is_latent: bool = False
+
+    @property
+    def is_repeated(self) -> bool:
+        """Whether every rank has it whole. vLLM 0.36 assumes that of latent layers, too (``_tp_replicas``)."""
+        return self.shards == 1 if self.shards else self.is_latent
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +83,7 @@ def views_of(caches: Mapping[str, torch.Tensor], config: KVCacheConfig) -> dict[
             view = view.as_strided((len(view), spec.page_size_bytes // view.itemsize), (view.stride(0), 1))
         shards = getattr(spec, "max_tp_shards", None)
         heads = (spec.num_kv_heads, spec.head_size) if is_attention else None
-        views[Layer(name, group, view[0].nbytes, heads, shards, planes)] = view
+        views[Layer(name, group, view[0].nbytes, heads, shards, planes, isinstance(spec, MLAAttentionSpec))] = view
     if specs:
         message = f"the engine has registered no cache for the layers {sorted(specs)}"
         raise ValueError(message)

@@ -92,6 +92,11 @@ def loads_ahead(config: Any) -> bool:  # noqa: ANN401 - vLLM has no types here
     return bool(getattr(config.scheduler_config, "max_num_inflight_kv_loads", None))
 
 
+def clip_of(scheduler: Any) -> str:  # noqa: ANN401 - vLLM has no types here
+    """Return the name of the scheduler's method that shortens the tokens of a request in a step last."""
+    return "_clip_prefill_chunk_end" if hasattr(scheduler, "_clip_prefill_chunk_end") else "_reserve_prefill_lookahead"
+
+
 def withhold_load(scheduler: Any, request: Request) -> None:  # noqa: ANN401 - vLLM has no types here
     """Keep ``MultiConnector`` from telling its ranks of a load. With ``load_policy``, they would await its end for ever."""
     getattr(scheduler.connector, "_async_load_connectors_to_send", {}).pop(request.request_id, None)

@@ -98,7 +98,7 @@ class SchedulerHalf:
         self.hits.lookups.end_step()
         self._speed.begins(step.total_num_scheduled_tokens)
         if self._lacks_pages or (not step.total_num_scheduled_tokens and self.held.loads):
-            self.held.need_pages()
+            self.held.need_pages(is_urgent=not step.total_num_scheduled_tokens)
         self._lacks_pages = False
         self.write_backs.order(step.num_scheduled_tokens, step.total_num_scheduled_tokens)
         if step.total_num_scheduled_tokens:
@@ -112,7 +112,7 @@ class SchedulerHalf:
         """A step has ended: report the engine's speed to the node, which loads no block that is computed sooner."""
         if (rate := self._speed.ends()) is not None:
             self.client.computes(rate)
-            self.held.save_budget.prefill_speed = rate / self._plan.block_tokens * self._plan.ranks[0].slot_bytes
+            self.held.save_budget.prefill_speed = rate / self._plan.block_tokens * self._plan.rank_bytes
         if self.held.is_overdue:
             logger.warning("weft: the ranks have not reported a load or a save for a minute, so all are ended")
             self.held.end_all(self._deadline)
@@ -125,6 +125,7 @@ class SchedulerHalf:
 
     def _forget(self, request: Request) -> None:
         self.held.release(request)
+        self.held.save_postponed(request)
         self.hits.lookups.release(request)
         self.write_backs.forget(request)
         self._bypassing.discard(request.request_id)
@@ -134,7 +135,7 @@ class SchedulerHalf:
             return
         tracked.end_borrowing()
         if tracked.announcement is not None:
-            tracked.announcement.end(tracked.progress.saved_blocks)
+            tracked.announcement.end(tracked.progress.saved_blocks, tracked.progress.inner_ends)
 
     def give_back(self, grace: float | None = None) -> None:
         """Give the engine all its pages back, and the node its memory, even if a part of that raises.

@@ -37,9 +37,12 @@ class Announcement:
         if (tag := tag_of(request)) is None:
             return None
         blocks = prefix.complete(request.num_prompt_tokens)
-        client.announce_prompt(tag, request.num_prompt_tokens, prefix.first(blocks), stored=is_saved)
+        # As a last block, by which routers have it kept.
+        inner_end = filter(None, [prefix.last_inner_end()])
+        client.announce_prompt(tag, request.num_prompt_tokens, [*prefix.first(blocks), *inner_end], stored=is_saved)
         return cls(client, tag, prefix, blocks)
 
-    def end(self, saved: int) -> None:
-        """Announce the response of a request of which so many blocks were saved."""
-        self.client.announce_response(self.tag, self.prefix.first(saved)[self.prompt_blocks :])
+    def end(self, saved: int, inner_ends: list[bytes]) -> None:
+        """Announce the response of a request of which so many blocks were saved, and these inner ends, for a clear to find."""
+        further = [end for end in inner_ends if end != self.prefix.last_inner_end()]
+        self.client.announce_response(self.tag, self.prefix.first(saved)[self.prompt_blocks :] + further)

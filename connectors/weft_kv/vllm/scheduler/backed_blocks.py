@@ -77,7 +77,7 @@ class BackedBlocks:
                         stale += takewhile(lambda other: not other.is_cached, self.by_page.get(page.block_id, ()))
                     added[slots[0]] = BackedBlock(transfer.section, block, slots, pages, names, owner, origin)
         new_slots = sum(len(one.slots) for slot, one in added.items() if slot not in self.by_slot)
-        self._held.save_budget.reserve(new_slots * self._plan.ranks[0].slot_bytes)
+        self._held.save_budget.reserve(new_slots * self._plan.rank_bytes)
         self._forget(stale)
         for one in added.values():
             self.by_slot.update(dict.fromkeys(one.slots, one))
@@ -113,7 +113,7 @@ class BackedBlocks:
     @property
     def page_bytes(self) -> float:
         """About what a rank copies of a page."""
-        return self._plan.ranks[0].slot_bytes / max(1, sum(self._plan.sections[0].pages.values()))
+        return self._plan.rank_bytes / max(1, sum(self._plan.sections[0].pages.values()))
 
     def _order(self, owner: bytes, blocks: list[BackedBlock]) -> None:
         transfers = [Transfer(at, [], {group: [] for group in one.pages}) for at, one in enumerate(self._plan.sections)]
@@ -127,7 +127,7 @@ class BackedBlocks:
             self._withdraw(blocks)
 
         order = SaveOrder([transfer for transfer in transfers if transfer.hashes], owner, is_write_back=True)
-        self._held.save(order, sum(len(one.slots) for one in blocks) * self._plan.ranks[0].slot_bytes, ended)
+        self._held.save(order, sum(len(one.slots) for one in blocks) * self._plan.rank_bytes, ended)
 
     def _forget(self, blocks: Iterable[BackedBlock]) -> None:
         for one in blocks:

@@ -17,7 +17,7 @@ from weft_kv.save_budget import SAVE_BYTES_PER_SECOND, SaveBudget
 from weft_kv.vllm.internals.kv_cache import KvCache
 from weft_kv.vllm.internals.objects import Page, Request
 from weft_kv.vllm.internals.request_queue import RequestQueue
-from weft_kv.vllm.orders import LoadOrder, Orders, Outcome, Report, SaveOrder
+from weft_kv.vllm.orders import LoadOrder, Orders, Outcome, Report, SaveOrder, Transfer
 
 NEEDED_SECONDS_MAX: Final = 0.05
 """Longest that a save keeps pages for which the engine waits, beyond the time that copying should take."""
@@ -38,6 +38,13 @@ class _OpenOrder:
     outcomes: list[Outcome] = field(default_factory=list)
 
 
+@dataclass(slots=True)
+class _Postponed:
+    transfers: list[Transfer]
+    put_back: Callable[[], None]
+    save: Callable[[list[Transfer]], None]
+
+
 class HeldPages:
     """The open orders of an engine. Each keeps pages, which bounds their number."""
 
@@ -56,6 +63,7 @@ class HeldPages:
         self._last_number = 0
         self._open: dict[int, _OpenOrder] = {}
         self._next = Orders()
+        self._postponed: dict[Request, _Postponed] = {}
         self._offered: Request | None = None
         self.loads: dict[Request, LoadOrder] = {}
         """Requests that have pages for a load, until they run."""
@@ -86,8 +94,7 @@ class HeldPages:
 
     def save(self, order: SaveOrder, saved_bytes: int, ended: Callable[[list[Outcome]], None]) -> None:
         """Order a save, and keep its pages from being reused."""
-        numbers = dict.fromkeys(page for transfer in order.transfers + order.compared for page in transfer.pages_from(0))
-        pages = [self._cache.pages[number] for number in numbers]
+        pages = self._pages_of(order.transfers + order.compared)
         free_before = self._cache.free_count
         put_back = self._cache.hold(pages)
         borrowed = free_before - self._cache.free_count
@@ -102,7 +109,27 @@ class HeldPages:
             ended(outcomes)
 
         order.number = self._add(_OpenOrder(end, pages, saved_bytes))
-        (self._next.write_backs if order.is_write_back else self._next.saves).append(order)
+        (self._next.write_backs if order.is_write_back or order.is_postponed else self._next.saves).append(order)
+
+    def postpone(self, request: Request, transfers: list[Transfer], save: Callable[[list[Transfer]], None]) -> None:
+        """Keep pages for a save that a later one of the request may replace. ``save`` orders it, if none does."""
+        before = self._postponed.get(request)
+        self._postponed[request] = _Postponed(transfers, self._cache.hold(self._pages_of(transfers)), save)
+        if before is not None:
+            before.put_back()
+
+    def postponed(self, request: Request) -> list[Transfer]:
+        """Return what that save has."""
+        return self._postponed[request].transfers if request in self._postponed else []
+
+    def save_postponed(self, request: Request) -> None:
+        """Have that save ordered now."""
+        if (postponed := self._postponed.pop(request, None)) is not None:
+            call_all([partial(postponed.save, postponed.transfers), postponed.put_back])
+
+    def save_all_postponed(self) -> None:
+        """The same for all requests."""
+        call_all([partial(self.save_postponed, request) for request in self._postponed])
 
     def release(self, request: Request) -> None:
         """A request needs no load any more: it runs, or has ended."""
@@ -128,8 +155,13 @@ class HeldPages:
                 if len(order.outcomes) == self._ranks:
                     self._end(outcome.number)
 
-    def need_pages(self) -> bool:
-        """The engine lacks pages: cancel saves that keep some for too long. Returns whether it will get any back."""
+    def need_pages(self, *, is_urgent: bool) -> bool:
+        """The engine lacks pages: cancel saves that keep some for too long. Returns whether it will get any back.
+
+        ``is_urgent``: no running request will free any, or one would be preempted.
+        """
+        if is_urgent:
+            self.save_all_postponed()
         now, frees = time.monotonic(), any(request.is_finished() for request in self.loads)
         seconds = NEEDED_SECONDS_MAX
         for number, order in self._open.items():
@@ -156,7 +188,9 @@ class HeldPages:
 
         The pages are back even if this raises. Weft then turns off, so that ranks stop before the next step uses any.
         """
-        call_all([partial(self._stop, grace), self._fail_orders, self._put_requests_back, self.take_orders])
+        call_all(
+            [self.save_all_postponed, partial(self._stop, grace), self._fail_orders, self._put_requests_back, self.take_orders]
+        )
 
     def _stop(self, grace: float) -> None:
         for report in self._stop_ranks(self._last_number, self._next.write_backs, grace) if self._open else ():
@@ -171,6 +205,9 @@ class HeldPages:
         requests = filter(None, [self._offered, *reversed(self.loads)])
         self.loads.clear()
         call_all(partial(step, request) for request in requests for step in (self._queue.end_load, self._queue.put_back))
+
+    def _pages_of(self, transfers: list[Transfer]) -> list[Page]:
+        return [self._cache.pages[number] for number in dict.fromkeys(page for one in transfers for page in one.pages_from(0))]
 
     def _add(self, order: _OpenOrder) -> int:
         self._last_number += 1

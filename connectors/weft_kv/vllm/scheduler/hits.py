@@ -34,9 +34,10 @@ class Hits:
     def prefetch(self, tracked: Tracked) -> None:
         """Have the node fetch what the device probably lacks."""
         if (prefix := self._loadable(tracked)) is not None:
-            blocks = prefix.lacking(self.cache.estimate_hit(tracked.request))
+            local_tokens = self.cache.estimate_hit(tracked.request)
+            blocks = prefix.lacking(local_tokens)
             if not self.loads.brings(prefix, blocks):
-                self.lookups.begin_early(prefix, blocks)
+                self.lookups.begin_early(prefix, blocks, local_tokens if prefix.has_inner_ends else None)
 
     def begin_turn(self, tracked: Tracked, local_tokens: int) -> Prefix | None:
         """Forget a request's earlier turns. Returns its hashes if it may load blocks now."""
@@ -48,9 +49,13 @@ class Hits:
             tracked.end_borrowing()
         return tracked.borrowed or prefix
 
-    def find(self, prefix: Prefix, blocks: range) -> PromptLookup | None:
+    def find(self, prefix: Prefix, blocks: range, *, may_end_inside: bool = False) -> PromptLookup | None:
         """Return what the node has of these blocks; ``None`` until it has responded, and while another request loads them."""
-        return None if self.loads.brings(prefix, blocks) else self.lookups.answer(prefix, blocks, is_idle=not self.queue.running)
+        if self.loads.brings(prefix, blocks):
+            return None
+        # vLLM tells connectors only of the device's whole blocks.
+        had_tokens = self.cache.estimate_hit(prefix.request) if may_end_inside and prefix.has_inner_ends else None
+        return self.lookups.answer(prefix, blocks, had_tokens, is_idle=not self.queue.running)
 
     def load(self, tracked: Tracked, tokens: int) -> Prefix | None:
         """Load so many tokens of what was found, which may be none. Returns the request's hashes if it was looked up."""

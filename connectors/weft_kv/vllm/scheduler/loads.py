@@ -46,13 +46,16 @@ class Loads:
         end_block, rest = divmod(tokens.stop, size)
         had_pages = self._cache.share_pages(request, tokens)
         paged = PagedPrefix(self._plan, prefix.first(end_block), self._cache.tables(request))
+        if inner_end := tokens.stop == found.lookup.inner_end and prefix.inner_end(tokens.stop):
+            paged = paged.with_inner_end(inner_end, tokens.stop, paged.running_states(tokens.stop))
+            end_block, rest = end_block + 1, 0
         transfers = [] if rest else paged.to_load(had_pages)
         first_block = end_block - len(transfers[0].hashes) if transfers else 0
 
         def by_tier(end: int) -> Counter[str]:
             counts: Counter[str] = Counter()
-            for block in range(tokens.start // size, end // size):
-                counts[tiers[block - found.first_block]] += min(size, (block + 1) * size - tokens.start)
+            for block in range(tokens.start // size, min(end_block, -(-end // size))):
+                counts[tiers[block - found.first_block]] += min(end, (block + 1) * size) - max(tokens.start, block * size)
             return counts
 
         def ended(outcomes: list[Outcome]) -> int:
@@ -71,6 +74,9 @@ class Loads:
         # Other requests can share any page with full attention, but windows and states only where the load ends.
         groups = zip(had_pages, self._plan.groups, strict=True)
         shared = min([end_block - 1, *(had * group.page_tokens // size for had, group in groups if group.reach is None)])
+        if inner_end:
+            # vLLM does not cache a state that was loaded inside a page.
+            shared = end_block - 1
         if not self._plan.is_divisible:
             keep_tail(request, tokens.stop)
         self._held.load(request, LoadOrder(transfers, prefix.owner, (shared, paged.hashes[shared])), ended)

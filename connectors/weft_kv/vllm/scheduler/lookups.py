@@ -34,12 +34,19 @@ class PromptLookup:
     """The same for lookups of which only one is needed at a time."""
     since: float
     """When it was last known to have no answer."""
+    had_tokens: int | None
+    """What the device had, if the hit may end inside a block."""
     was_awaited: bool = False
 
     @property
     def found_blocks(self) -> int:
-        """Length of the prefix that device and node have together."""
-        return self.first_block + len(self.lookup)
+        """Full blocks of the prefix that device and node have together."""
+        return self.first_block + len(self.lookup) - (self.lookup.inner_end is not None)
+
+    def is_outdated(self, blocks: range, had_tokens: int | None) -> bool:
+        """Whether the device has since lost blocks, or got the one at which the node's ended."""
+        has_lost = blocks.start < self.first_block or (had_tokens or 0) < (self.had_tokens or 0)
+        return has_lost or (self.lookup.done and blocks.start > self.found_blocks)
 
 
 class Lookups:
@@ -62,21 +69,23 @@ class Lookups:
         """Whether another lookup may begin before its request's turn."""
         return len(self._pending) < EARLY_LOOKUPS_MAX
 
-    def begin_early(self, prefix: Prefix, blocks: range) -> None:
-        """Look up these blocks, unless an earlier request will bring them to the device."""
-        if not blocks or self._key(prefix, blocks) not in self._keys:
-            self._begin(prefix, blocks)
+    def begin_early(self, prefix: Prefix, blocks: range, had_tokens: int | None) -> None:
+        """Look up these blocks, unless an earlier request will bring them to the device. ``had_tokens``: see ``answer``."""
+        if not (key := self._key(prefix, blocks, had_tokens)) or key not in self._keys:
+            self._begin(prefix, blocks, had_tokens, key)
 
-    def answer(self, prefix: Prefix, blocks: range, *, is_idle: bool) -> PromptLookup | None:
-        """Return the answered lookup of these blocks, or ``None`` to ask again. Without blocks, no answer is waited for."""
-        pending = self._pending.get(prefix.request)
-        # Since a lookup has begun, the device may have lost blocks, or got the one at which the node's ended.
-        if pending is None or blocks.start < pending.first_block or (pending.lookup.done and blocks.start > pending.found_blocks):
+    def answer(self, prefix: Prefix, blocks: range, had_tokens: int | None, *, is_idle: bool) -> PromptLookup | None:
+        """Return the answered lookup of these blocks, or ``None`` to ask again. If nothing is lacking, no answer is waited for.
+
+        With the device's ``had_tokens``, the hit may also end inside a block, beyond these.
+        """
+        pending, key = self._pending.get(prefix.request), self._key(prefix, blocks, had_tokens)
+        if pending is None or pending.is_outdated(blocks, had_tokens):
             self.release(prefix.request)
-            if blocks and self._key(prefix, blocks) in self._awaited:
+            if key and key in self._awaited:
                 return None
-            pending = self._begin(prefix, blocks)
-        if not blocks or pending.lookup.done:
+            pending = self._begin(prefix, blocks, had_tokens, key)
+        if not key or pending.lookup.done:
             return pending
         if self._may_wait and (is_idle or not pending.was_awaited):
             pending.was_awaited = True
@@ -122,12 +131,21 @@ class Lookups:
             if not is_attached or now > pending.since + PINNED_SECONDS_MAX:
                 self.release(request)
 
-    def _begin(self, prefix: Prefix, blocks: range) -> PromptLookup:
-        lookup = self._client.of(prefix.owner).lookup_usable(prefix.first(blocks.stop), self.deadline, skip=blocks.start)
-        pending = PromptLookup(lookup, blocks.start, self._key(prefix, blocks), time.monotonic())
+    def _begin(self, prefix: Prefix, blocks: range, had_tokens: int | None, key: bytes) -> PromptLookup:
+        client, hashes = self._client.of(prefix.owner), prefix.first(blocks.stop)
+        if had_tokens is None:
+            lookup = client.lookup_usable(hashes, self.deadline, skip=blocks.start)
+        else:
+            lookup = client.lookup_within(
+                hashes, self.deadline, skip=blocks.start, ends=prefix.inner_ends(), had_tokens=had_tokens
+            )
+        pending = PromptLookup(lookup, blocks.start, key, time.monotonic(), had_tokens)
         self._pending[prefix.request] = pending
         self._keys[pending.key] += 1
         return pending
 
-    def _key(self, prefix: Prefix, blocks: range) -> bytes:
-        return prefix.hashed(blocks.stop)[blocks[0 if self._shares_prefixes else -1]] if blocks else b""
+    def _key(self, prefix: Prefix, blocks: range, had_tokens: int | None) -> bytes:
+        """Return nothing if the device lacks nothing that could be loaded."""
+        if blocks:
+            return prefix.hashed(blocks.stop)[blocks[0 if self._shares_prefixes else -1]]
+        return b"" if had_tokens is None else prefix.inner_end_beyond(had_tokens) or b""

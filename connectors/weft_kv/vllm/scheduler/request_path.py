@@ -43,7 +43,7 @@ class RequestPath:
         if tracked is None or (prefix := self.hits.begin_turn(tracked, local_tokens)) is None:
             return 0
         blocks = prefix.lacking(local_tokens)
-        if (found := self.hits.find(prefix, blocks)) is None:
+        if (found := self.hits.find(prefix, blocks, may_end_inside=True)) is None:
             return None
         found_blocks = max(found.found_blocks, blocks.start)
         if self.hits.prefixes.is_borrowing(
@@ -55,12 +55,15 @@ class RequestPath:
             tracked.awaits_check = True
             return None
         tracked.progress = Progress(loaded_blocks, range(loaded_blocks, found_blocks))
+        loaded_tokens = loaded_blocks * self.plan.block_tokens
+        if found.lookup.inner_end and loaded_blocks == found.found_blocks and not self.origins.verifier.checks_all:
+            loaded_tokens = found.lookup.inner_end
         # A request keeps one further tail. If vLLM has chosen a branch of the device's prompts, the running ones need that.
-        has_branch = request.shared_prefix_boundary > max(local_tokens, loaded_blocks * self.plan.block_tokens)
+        has_branch = request.shared_prefix_boundary > max(local_tokens, loaded_tokens)
         if self.plan.tails and not has_branch and (matched_blocks := found.first_block + found.lookup.matched) > found_blocks:
             # An earlier prompt has no tail where this one leaves it.
             keep_tail(request, matched_blocks * self.plan.block_tokens)
-        return max(0, loaded_blocks * self.plan.block_tokens - local_tokens)
+        return max(0, loaded_tokens - local_tokens)
 
     def waits(self, request: Request) -> None:
         """Its lookup stays for the next turn."""
@@ -92,6 +95,8 @@ class RequestPath:
             progress.has_run = True
             self.saves.back_hit(prefix, progress, tracked.local_tokens, tracked.origin)
         self.saves.order(prefix, progress, complete_blocks, states, tracked.origin)
+        if self.plan.unit:
+            self.saves.order_inner_ends(prefix, progress, prefix.final(tokens.stop), states)
         if self.events is not None and progress.saved_blocks > tracked.described_blocks:
             self.events.describe(prefix, range(tracked.described_blocks, progress.saved_blocks))
         tracked.described_blocks = progress.saved_blocks

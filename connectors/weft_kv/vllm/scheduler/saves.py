@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
 
 from weft_kv._native import Lookup
 from weft_kv.verification import Comparison
 from weft_kv.vllm.identity.origins import Origin, Origins
 from weft_kv.vllm.internals.kv_cache import KvCache
-from weft_kv.vllm.internals.objects import State
+from weft_kv.vllm.internals.objects import Page, State
 from weft_kv.vllm.orders import Outcome, SaveOrder, Transfer
 from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.scheduler.backed_blocks import BackedBlocks
 from weft_kv.vllm.scheduler.held_pages import HeldPages
 from weft_kv.vllm.scheduler.prefix import Prefix
+from weft_kv.vllm.scheduler.response_windows import ResponseWindows
 from weft_kv.vllm.scheduler.transfers import Checkpoints, PagedPrefix
+
+TEMPLATE_TOKENS: Final = 16
+"""Tokens at a prompt's end that a chat template may change in the next turn: those that open the response."""
 
 
 @dataclass(slots=True)
@@ -38,6 +44,8 @@ class Progress:
     """Whether a step has computed the request since it got its pages."""
     borrowed: Prefix | None = None
     """The hashes of what it has loaded or withheld, if these are not its own."""
+    inner_ends: list[bytes] = field(default_factory=list)
+    """Those that have an order to save them."""
 
     def note_borrowed(self, prefix: Prefix) -> None:
         """Have all blocks saved, since they were found under other engines' hashes."""
@@ -67,11 +75,12 @@ class Saves:
         self._cache = cache
         self._held = held
         self._backed = backed
+        self._responses = ResponseWindows(plan, held)
         interval = cache.retention_interval
         self._interval = 1 if interval is None else -(-interval // plan.block_tokens)
         self._has_tails = bool(plan.tails)
         self._has_further_hosts = plan.has_further_hosts
-        self._section_bytes = [len(slots) * plan.ranks[0].slot_bytes for slots in plan.ranks[0].slots]
+        self._section_bytes = [len(slots) * plan.rank_bytes for slots in plan.ranks[0].slots]
         """What a rank copies of a block."""
         self._ordered: set[bytes] = set()
         """Blocks of the open orders: requests that arrive together save their common prefix once."""
@@ -88,12 +97,31 @@ class Saves:
 
         paged = PagedPrefix(self._plan, hashes, self._cache.tables(prefix.request))
         tails = self._tails(prefix, paged, range(first, end), states, progress) if self._has_tails else []
+        if self._has_tails and (windows := paged.windows(range(first, end), self._checkpoints(prefix).may_need)):
+            self._responses.add(prefix.request, windows, partial(self._open_postponed, prefix.owner, origin))
         while first < end and hashes[first] in self._ordered:
             first += 1
         blocks = paged.blocks(range(first, end))
         if blocks or tails:
             before = hashes[:first] if self._has_further_hosts else []
             self._open(SaveOrder(blocks + tails, prefix.owner, before), blocks[0].hashes if blocks else [], origin)
+
+    def order_inner_ends(self, prefix: Prefix, progress: Progress, final_tokens: int, states: list[State]) -> None:
+        """Save those of these states that are inside a block, each with what that block has so far.
+
+        The engine goes on writing its pages beyond that end, which no hit reads. So they are not backed.
+        """
+        by_end: dict[int, dict[int, Page]] = {}
+        for group, page, tokens in states:
+            if tokens <= final_tokens and tokens // self._plan.block_tokens <= progress.saved_blocks:
+                by_end.setdefault(tokens, {})[group] = self._cache.pages[page]
+        for tokens, pages in by_end.items():
+            if len(pages) == sum(group.is_state for group in self._plan.groups) and (name := prefix.inner_end(tokens)):
+                before = prefix.first(tokens // self._plan.block_tokens)
+                paged = PagedPrefix(self._plan, before, self._cache.tables(prefix.request)).with_inner_end(name, tokens, pages)
+                order = SaveOrder(paged.last_to_save(), prefix.owner, before if self._has_further_hosts else [])
+                self._held.save(order, self._bytes_of(order), lambda _: None)
+                progress.inner_ends.append(name)
 
     def compare_withheld(self, prefix: Prefix, progress: Progress, end: int) -> None:
         """Compare the withheld ones of a request's first ``end`` blocks, each once."""
@@ -120,10 +148,7 @@ class Saves:
         hashes = compared[0].hashes
 
         def end(outcomes: list[Outcome]) -> None:
-            results = [outcome.comparison for outcome in outcomes if outcome.comparison]
-            mismatches = [one for one in results if one.is_mismatch]
-            is_known = mismatches or len(results) == len(outcomes)
-            ended(hashes, min(mismatches or results, key=lambda one: (one.right_blocks, -one.deviation)) if is_known else None)
+            ended(hashes, Comparison.of_parts([outcome.comparison for outcome in outcomes]))
 
         self._held.save(SaveOrder([], prefix.owner, compared=compared), len(hashes) * self._section_bytes[0], end)
 
@@ -142,15 +167,19 @@ class Saves:
     def _tails(
         self, prefix: Prefix, paged: PagedPrefix, blocks: range, states: list[State], progress: Progress
     ) -> list[Transfer]:
-        request, size = prefix.request, self._plan.block_tokens
-        checkpoints = Checkpoints(
-            prefix.loadable(request.num_prompt_tokens), request.shared_prefix_boundary // size, self._interval
-        )
+        size = self._plan.block_tokens
         kept = self._cached_states(paged, blocks)
         for group, page, boundary in states:
             if boundary % size == 0 and progress.withheld.start < boundary // size <= blocks.stop:
                 kept[boundary // size - 1, group] = page
-        return paged.windows(blocks, checkpoints) + paged.states(kept)
+        return paged.windows(blocks, self._checkpoints(prefix).need) + paged.states(kept)
+
+    def _checkpoints(self, prefix: Prefix) -> Checkpoints:
+        request, size = prefix.request, self._plan.block_tokens
+        # Windows of several blocks overlap, so a further checkpoint costs little.
+        changing = size if any(tail.span > 1 for tail in self._plan.tails) else min(size, TEMPLATE_TOKENS)
+        prompt, before = (prefix.loadable(request.num_prompt_tokens - less) for less in (0, changing))
+        return Checkpoints(prompt, before, request.shared_prefix_boundary // size, self._interval)
 
     def _cached_states(self, paged: PagedPrefix, blocks: range) -> dict[tuple[int, int], int]:
         """Return the states after these blocks that are in vLLM's prefix cache. It offers only new ones."""
@@ -163,6 +192,10 @@ class Saves:
                     kept[block, number] = page.block_id
         return kept
 
+    def _open_postponed(self, owner: bytes, origin: Origin, transfers: list[Transfer]) -> None:
+        if self._origins.is_current(origin):
+            self._open(SaveOrder(transfers, owner, is_postponed=True), [], origin)
+
     def _open(self, order: SaveOrder, hashes: list[bytes], origin: Origin) -> None:
         def ended(outcomes: list[Outcome]) -> None:
             self._ordered.difference_update(hashes)
@@ -170,4 +203,7 @@ class Saves:
                 self._backed.add(order.transfers, order.owner, origin)
 
         self._ordered.update(hashes)
-        self._held.save(order, sum(len(one.hashes) * self._section_bytes[one.section] for one in order.transfers), ended)
+        self._held.save(order, self._bytes_of(order), ended)
+
+    def _bytes_of(self, order: SaveOrder) -> int:
+        return sum(len(one.hashes) * self._section_bytes[one.section] for one in order.transfers)

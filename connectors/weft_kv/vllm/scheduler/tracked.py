@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from weft_kv.vllm.identity.origins import Origin, Origins
 from weft_kv.vllm.internals import device_hashes
 from weft_kv.vllm.internals.objects import Request
+from weft_kv.vllm.plan import Plan
 from weft_kv.vllm.scheduler.announcement import Announcement
 from weft_kv.vllm.scheduler.borrowing import Borrowing
 from weft_kv.vllm.scheduler.lookups import Lookups
@@ -63,11 +64,11 @@ class Tracked:
 class Prefixes:
     """Hashes the requests of one engine, around the blocks that are wrong."""
 
-    def __init__(self, origins: Origins, lookups: Lookups, block_tokens: int, hash_tokens: int, lookahead: int) -> None:
+    def __init__(self, origins: Origins, lookups: Lookups, plan: Plan, hash_tokens: int, lookahead: int) -> None:
         """``hash_tokens``: those of each of vLLM's own hashes. ``lookahead``: see ``Prefix``."""
         self._origins = origins
         self._lookups = lookups
-        self._block_tokens = block_tokens
+        self._plan = plan
         self._hash_tokens = hash_tokens
         self._lookahead = lookahead
         self._marks: dict[str, dict[int, bytes]] = {}
@@ -90,7 +91,7 @@ class Prefixes:
         marks = {}
         if self._origins.verifier.verdicts.wrong and (prefix := self._hashed(tracked)) is not None:
             prefix.hashed(prefix.complete(request.num_tokens))
-            marks = {block * self._block_tokens // self._hash_tokens: mark for block, mark in prefix.detours.items()}
+            marks = {block * self._plan.block_tokens // self._hash_tokens: mark for block, mark in prefix.detours.items()}
         if marks == self._marks.get(request.request_id, {}):
             return False
         self._marks[request.request_id] = marks
@@ -124,5 +125,5 @@ class Prefixes:
     def _hashed(self, tracked: Tracked) -> Prefix | None:
         if tracked.prefix is None and (hasher := self._origins.hasher(tracked.origin, tracked.request.cache_salt or "")):
             verdicts = self._origins.verifier.verdicts
-            tracked.prefix = Prefix(tracked.request, hasher, self._block_tokens, tracked.origin.media, self._lookahead, verdicts)
+            tracked.prefix = Prefix(tracked.request, hasher, self._plan, tracked.origin.media, self._lookahead, verdicts)
         return tracked.prefix

@@ -5,7 +5,7 @@ Page 0 is vLLM's placeholder where a request has none. It is never read or writt
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from weft_kv.vllm.internals.kv_cache import NO_PAGE
@@ -19,7 +19,9 @@ class Checkpoints:
     """Where later prompts are expected to leave a request's prefix, in blocks. Windows are stored only for these places."""
 
     prompt: int
-    """The prompt's last hit. A template may change its end, and the next turn may repeat any part of the response."""
+    """The prompt's last hit."""
+    before_prompt: int
+    """The same, or one less if the next prompt may differ in that block."""
     branch: int
     """Where it has left an earlier prompt."""
     interval: int
@@ -28,7 +30,11 @@ class Checkpoints:
     def need(self, block: int, span: int) -> bool:
         """Whether a block is among the last ``span`` before a checkpoint."""
         is_periodic = self.interval > 0 and -(block + 1) % self.interval < span
-        return is_periodic or block >= self.prompt - 1 - span or self.branch - span <= block < self.branch
+        return is_periodic or self.before_prompt - span <= block < self.prompt or self.branch - span <= block < self.branch
+
+    def may_need(self, block: int, span: int) -> bool:
+        """Whether only the end of the response may need it."""
+        return block >= self.prompt and not self.need(block, span)
 
 
 @dataclass(slots=True)
@@ -39,6 +45,30 @@ class PagedPrefix:
     hashes: Sequence[bytes]
     tables: Sequence[Sequence[Page]]
     """Pages of each group, from token 0."""
+
+    def running_states(self, tokens: int) -> dict[int, Page]:
+        """Return for each recurrent group the page from which the request goes on after so many tokens."""
+        groups = enumerate(self.plan.groups)
+        return {at: self.tables[at][(tokens - 1) // group.page_tokens] for at, group in groups if group.is_state}
+
+    def with_inner_end(self, name: bytes, tokens: int, states: Mapping[int, Page]) -> PagedPrefix:
+        """Return the prefix up to an inner end, as if that were a last block which had these states, and lacked further pages."""
+        blocks, tables = tokens // self.plan.block_tokens, []
+        for at, (group, table) in enumerate(zip(self.plan.groups, self.tables, strict=True)):
+            count = (blocks + 1) * self.plan.block_tokens // group.page_tokens
+            filled = table[: -(-tokens // group.page_tokens)]
+            tables.append(
+                [NO_PAGE] * (count - 1) + [states[at]] if at in states else [*filled, *[NO_PAGE] * (count - len(filled))]
+            )
+        return PagedPrefix(self.plan, [*self.hashes[:blocks], name], tables)
+
+    def last_to_save(self) -> list[Transfer]:
+        """Return the last block with its tails. Where it lacks pages, it repeats one, since all of a slot has to be written."""
+        last = [len(self.hashes) - 1]
+        transfers = [transfer for section in range(len(self.plan.sections)) for transfer in self._transfer(section, last)]
+        for table in transfers[0].tables.values():
+            table[:] = [page or table[0] for page in table]
+        return transfers
 
     def to_load(self, had_pages: Sequence[int]) -> list[Transfer]:
         """Return what makes all blocks usable in an engine that has so many leading pages of each group."""
@@ -61,12 +91,12 @@ class PagedPrefix:
         first = max((block + 1 for block in wanted if not all(self._pages(0, block))), default=wanted.start)
         return self._transfer(0, range(first, wanted.stop))
 
-    def windows(self, wanted: range, checkpoints: Checkpoints) -> list[Transfer]:
-        """Return the windows of those of these blocks that a checkpoint needs."""
+    def windows(self, wanted: range, need: Callable[[int, int], bool]) -> list[Transfer]:
+        """Return the windows of some of these blocks. ``need`` gets a block, and the span of a window."""
         transfers = []
         for number, section in enumerate(self.plan.sections):
             if section.tail is not None and not section.is_state:
-                needed = (block for block in wanted if checkpoints.need(block, section.tail.span))
+                needed = (block for block in wanted if need(block, section.tail.span))
                 transfers += self._transfer(number, [block for block in needed if all(self._pages(number, block))])
         return transfers
 

@@ -37,15 +37,21 @@ class Pages:
     """
 
     def __init__(
-        self, views: Mapping[Layer, torch.Tensor], plan: RankPlan, settings: Settings, numbers: SlotNumbers | None = None
+        self,
+        views: Mapping[Layer, torch.Tensor],
+        plan: RankPlan,
+        settings: Settings,
+        numbers: SlotNumbers | None = None,
+        beside: Pages | None = None,
     ) -> None:
+        """``beside``: the rank's other part, whose streams and buffers the same threads use."""
         # torch cannot index the types of eight bits that are floats.
         self._views = {layer: view.view(torch.uint8) if view.itemsize == 1 else view for layer, view in views.items()}
         self._alike = AlikePages.of(self._views, plan)
         self.plan = plan
         self._numbers = numbers
-        self.streams = Streams(next(iter(views.values())).device)
-        self._staging = staging.take(self.streams.device)
+        self.streams: Streams = beside.streams if beside else Streams(next(iter(views.values())).device)
+        self.staging: torch.Tensor | None = beside.staging if beside else staging.take(self.streams.device)
         self._settings = settings
         self._count = max(1, settings.staging_bytes // plan.slot_bytes)
         """Number of rows."""
@@ -113,7 +119,7 @@ class Pages:
             alike.scatter(batch, transfer, begin)
             return
         for view, numbers, part in self._parts(batch, transfer, begin):
-            pages = part.reshape(-1, view[0].nbytes)[numbers.skipped :].to(view.device)
+            pages = part.reshape(-1, view[0].nbytes)[numbers.present].to(view.device)
             view.index_copy_(0, numbers.pages, pages.view(view.dtype).view(len(pages), *view.shape[1:]))
 
     def _alike_for(self, batch: torch.Tensor, transfer: Transfer) -> AlikePages | None:
@@ -139,7 +145,7 @@ class Pages:
             alike[:, offset:].zero_()
 
     def _rows(self, buffer: int) -> Rows | DeviceRows:
-        memory = None if self._staging is None else self._staging[buffer]
+        memory = None if self.staging is None else self.staging[buffer]
         return rows(self.streams, memory, self._count, self.plan.slot_bytes, self._settings)
 
 
@@ -148,9 +154,10 @@ class _Numbers:
 
     def __init__(self, transfer: Transfer, run: Run, blocks: range, device: torch.device) -> None:
         pages = transfer.pages(run, blocks)
-        self.skipped = pages.count(0)
-        """Leading pages that the engine has already, or that are behind a window."""
-        if any(pages[: self.skipped]):
+        first = next((at for at, page in enumerate(pages) if page), len(pages))
+        self.present = slice(first, first + len(pages) - pages.count(0))
+        """Pages before these are in the engine already, or behind a window. Those after them are beyond an inner end."""
+        if not all(pages[self.present]):
             message = f"layer {run.layer.name} lacks pages between others"
             raise ValueError(message)
-        self.pages = torch.tensor(pages[self.skipped :], dtype=torch.int64).to(device, non_blocking=True)
+        self.pages = torch.tensor(pages[self.present], dtype=torch.int64).to(device, non_blocking=True)

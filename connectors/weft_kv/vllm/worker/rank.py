@@ -23,6 +23,7 @@ from weft_kv.vllm.worker import WorkerHalf
 from weft_kv.vllm.worker.comparison import Comparator
 from weft_kv.vllm.worker.numbers import SlotNumbers
 from weft_kv.vllm.worker.pages import Pages
+from weft_kv.vllm.worker.part import Part
 
 _REGISTERED: Final[weakref.WeakValueDictionary[tuple[str, int], Rank]] = weakref.WeakValueDictionary()
 """The ranks in this process that their workers have not found yet. A worker does not lead to its connector if that is one of
@@ -55,7 +56,7 @@ def attach_rank(worker: Worker, plan: Plan, contracts: Mapping[str, Mapping[str,
     """Attach this rank with the contract of its host."""
     rank: Rank = worker.weft_rank
     config, settings = rank.config, replace(_settings(rank.config), endpoint=endpoint)
-    host, own = host_of(config, settings), plan.ranks[rank_of(config)]
+    host = host_of(config, settings)
     contract = Contract(**contracts[host])
     views = views_of(rank.caches, rank.declared)
     specs = specs_of(rank.declared)
@@ -63,10 +64,15 @@ def attach_rank(worker: Worker, plan: Plan, contracts: Mapping[str, Mapping[str,
     drafts = loaded.draft_layers(worker)
     # vLLM may leave the pages of a draft model unwritten.
     numbers = {layer: devices.numbers_of(layer, specs[layer.name], formats[layer]) for layer in views if layer.name not in drafts}
-    pages = Pages(views, own, settings, SlotNumbers(own, numbers))
-    comparator = Comparator(views, formats, own, drafts, config.quant_config is not None, devices.has_four_bits(config))
-    names = None if host == next(iter(contracts)) else BlockHasher(contract)
-    rank.half = WorkerHalf(attach(settings, contract, rank_of(config), data_rank_of(config)), pages, comparator, settings, names)
+    parts: list[Part] = []
+    for number, each in enumerate(filter(None, [plan, plan.repeated])):
+        own = each.ranks[rank_of(config)]
+        used = {run.layer: views[run.layer] for section in own.slots for slot in section.values() for run in slot}
+        pages = Pages(used, own, settings, SlotNumbers(own, numbers), parts[0].pages if parts else None)
+        comparator = Comparator(views, formats, own, drafts, config.quant_config is not None, devices.has_four_bits(config))
+        client = attach(settings, contract, number * len(plan.ranks) + rank_of(config), data_rank_of(config))
+        parts.append(Part(client, pages, comparator))
+    rank.half = WorkerHalf(parts, settings, None if host == next(iter(contracts)) else BlockHasher(contract))
 
 
 def stop_rank(worker: Worker, last_number: int, write_backs: list[SaveOrder], grace: float) -> Report:
