@@ -33,11 +33,12 @@ class OwnCaches:
     """Further options of the engines."""
     environment: ClassVar[dict[str, str]] = {}
 
-    def __init__(self, testbed: Testbed, logs: Path, memory: int, drive: int) -> None:
+    def __init__(self, testbed: Testbed, logs: Path, memory: int, drive: int, lenders: int) -> None:
         self._testbed = testbed
         self._logs = logs
         self._memory = memory
         self._drive = drive
+        self._lenders = lenders
         self.router: Router | None = None
         """Chooses the engine of each request, which names no session."""
 
@@ -219,10 +220,10 @@ class WeftNodes(OwnCaches):
     uses_memory = True
 
     def start(self, stack: contextlib.ExitStack) -> None:  # noqa: D102
-        self._weft = Deployment(self._testbed, stack, self._logs, self._memory, self._drive)
+        self._weft = Deployment(self._testbed, stack, self._logs, self._memory, self._drive, lenders=self._lenders)
 
     def save_metrics(self) -> None:  # noqa: D102
-        for host in HOSTS:
+        for host in self._weft.nodes:
             (self._logs / f"node-{host}.metrics").write_text(page(f"{self._weft.admin(host)}/metrics"))
 
     def hidden_tokens(self) -> int:  # noqa: D102

@@ -67,7 +67,8 @@ class Mooncake(HiCache):
         options += ["--eviction_high_watermark_ratio=0.95", "--default_kv_lease_ttl=500"]
         self._start(stack, "master", MASTER_PORT, options)
         # One process has the memory of all hosts, since it takes no less than 16 MiB.
-        options = [f"--global_segment_size={len(HOSTS) * (self._memory - self._own_bytes)}", "--metadata_server=P2PHANDSHAKE"]
+        size = len(HOSTS) * (self._memory - self._own_bytes) + self._lenders * self._memory
+        options = [f"--global_segment_size={size}", "--metadata_server=P2PHANDSHAKE"]
         options += [f"--host={first}", f"--port={CLIENT_PORT}", f"--master_server_address={self._master}"]
         self._start(stack, "client", CLIENT_PORT, options)
 

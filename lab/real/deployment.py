@@ -39,7 +39,11 @@ class Router(Process):
 class Deployment:
     """Three metadata members, a node with `memory` and `drive` bytes for each host, and a router. `stack` stops them."""
 
-    def __init__(self, testbed: Testbed, stack: contextlib.ExitStack, logs: Path, memory: int, drive: int) -> None:
+    def __init__(
+        self, testbed: Testbed, stack: contextlib.ExitStack, logs: Path, memory: int, drive: int, *, lenders: int = 0
+    ) -> None:
+        """`lenders`: further hosts, which get no engine."""
+        hosts = range(HOSTS[0], HOSTS[-1] + 1 + lenders)
         self._testbed = testbed
         self._stack = stack
         self._logs = logs
@@ -47,14 +51,14 @@ class Deployment:
         self._metadata = [f"{testbed.subnet}.{10 + number}:7400" for number in MEMBERS]
         shutil.rmtree(self._folder, ignore_errors=True)
         self._folder.mkdir(parents=True)
-        names = [*(f"metadata/{number}" for number in MEMBERS), *(f"node/node-{host}" for host in HOSTS), "router/r", "admin/me"]
+        names = [*(f"metadata/{number}" for number in MEMBERS), *(f"node/node-{host}" for host in hosts), "router/r", "admin/me"]
         self._run("certs", "ensure", "--cluster=lab", "--out=certs", *names)
         self.members = {number: self._start_member(number) for number in MEMBERS}
-        self.nodes = {host: self._start_node(host, memory, drive) for host in HOSTS}
+        self.nodes = {host: self._start_node(host, memory, drive) for host in hosts}
         fabric = {"name": "r", "fabric": f"{testbed.subnet}.31:7420", "metadata": self._metadata}
         self.router = Router(testbed, logs, as_options({**fabric, **self._identity("router-r")}))
         stack.callback(self.router.kill)
-        for host in HOSTS:
+        for host in hosts:
             self.await_node(host)
 
     def place(self, host: int) -> dict[str, str]:

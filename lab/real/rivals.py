@@ -62,10 +62,10 @@ def prepare(args: argparse.Namespace) -> Trial:
 
 def folder_of(trial: Trial, situation: Situation, arm: str) -> Path:
     """Return where a replay keeps its logs and its result. Replays that differ in nothing have the same folder."""
-    sizes = situation if ARMS[arm].uses_memory else replace(situation, memory=0, drive=0)
+    sizes = situation if ARMS[arm].uses_memory else replace(situation, memory=0, drive=0, lenders=0)
     inputs = hashlib.sha256(repr((trial.testbed.model, trial.workload, trial.turns, trial.is_throttled)).encode())
     name = f"{arm}-{sizes.device}-{sizes.memory}-{sizes.drive}{'-disturbed' * sizes.is_disturbed}"
-    name += "-unequal" * sizes.is_unequal + "-growing" * sizes.is_growing
+    name += "-unequal" * sizes.is_unequal + "-growing" * sizes.is_growing + "-lenders" * bool(sizes.lenders)
     return trial.testbed.state / inputs.hexdigest()[:8] / name
 
 
@@ -77,7 +77,8 @@ def results_in(folder: Path) -> list[Path]:
 def compare(trial: Trial, situation: Situation) -> results.Comparison:
     """Collect the last results of a situation."""
     prompts = [turn.prompt for _, turn in trial.turns_in(situation)]
-    pool_tokens = len(HOSTS) * trial.workload.device_tokens * (situation.device + situation.memory)
+    devices = len(HOSTS) * (situation.device + situation.memory) + situation.lenders * situation.memory
+    pool_tokens = devices * trial.workload.device_tokens
     files = {ARMS[arm].title: results_in(folder_of(trial, situation, arm)) for arm in ARMS if arm in situation.arms}
     return results.Comparison(
         situation.title,

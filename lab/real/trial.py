@@ -47,7 +47,7 @@ class Trial:
     def run(self, situation: Situation, arm: type[OwnCaches], logs: Path) -> Measurement:
         """Start everything, replay the turns, and stop it again."""
         device_bytes = self.workload.device_tokens * self.testbed.token_bytes
-        cache = arm(self.testbed, logs, int(situation.memory * device_bytes), situation.drive * device_bytes)
+        cache = arm(self.testbed, logs, int(situation.memory * device_bytes), situation.drive * device_bytes, situation.lenders)
         half = len(self.turns) // 2
         moves, alone = MOVES * situation.is_disturbed, half * situation.is_growing
         requests = traffic.route(self.turns_in(situation), HOSTS, is_sticky=arm.is_sticky, moves=moves, alone=alone)

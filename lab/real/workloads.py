@@ -46,6 +46,8 @@ class Situation:
     """Every other session is a short chat: the worst case for a balancer that gives sessions to the hosts in turn."""
     is_growing: bool = False
     """The second engine is added halfway."""
+    lenders: int = 0
+    """Further hosts that have as much memory, and no engine."""
 
 
 AT_REST = ("sticky", "offloading", "lmcache", "nodes", "weft")
@@ -58,6 +60,7 @@ SITUATIONS = {
     "eight": Situation("memory is eight times the devices", AT_REST, memory=8),
     "unequal": Situation("equal, agents and short chats", ROUTED, is_unequal=True),
     "growing": Situation("equal, an engine is added", ROUTED, is_growing=True),
+    "lenders": Situation("equal, and two hosts that only lend memory", ("nodes", "weft"), lenders=2),
     "fits-disturbed": Situation("all fits, disturbed", ("sticky", "nodes"), device=8, memory=8, is_disturbed=True),
     "equal-disturbed": Situation("equal, disturbed", (*DISTURBED, "lazy"), is_disturbed=True),
     "eight-disturbed": Situation("eight times, disturbed", DISTURBED, memory=8, is_disturbed=True),
@@ -69,6 +72,7 @@ WITH_SGLANG = {
     for name, arms in {
         "equal": ("sglang", "hicache", "mooncake", "sglang-storage", "sglang-nodes", "sglang-weft"),
         "larger": ("hicache", "mooncake", "sglang-nodes"),
+        "lenders": ("mooncake", "sglang-nodes"),
         "equal-disturbed": ("hicache", "mooncake", "sglang-nodes"),
     }.items()
 }
