@@ -210,6 +210,13 @@ measurements: setup versions-tools ## measure honest and faulty deviations of KV
 	$(WEFT_FOR_TESTS) --lib
 	$(TEST_MODELS) tolerance quantised sizes
 
+.PHONY: recipes
+recipes: build versions-tools ## measure hits and stored bytes with the flags of public recipes for large models, on the engines' classes
+	@printf '| model | engine and flags | tokens computed, to a hit on the device | bytes stored, to the least |\n|---|---|--:|--:|\n' >target/recipes.md
+	@export RECIPES_TABLE=$(abspath target/recipes.md); status=0; \
+		TESTS=test_recipes $(filter-out $(VLLM),$(TEST_VERSIONS)) $(lastword $(VLLM)) || status=1; \
+		$(TEST_ENGINES) -k recipe test_sglang_device_pools || status=1; cat target/recipes.md; exit $$status
+
 versions: setup ## test the connector with the classes of versions of vLLM, without a model (VLLM="0.33.0 0.34.0"; installs the engines, 4 GB)
 	@$(MAKE) --no-print-directory versions-tools
 	$(WEFT_FOR_TESTS) --lib
@@ -245,7 +252,7 @@ SIM_OPTIMISED = $(foreach crate,weft-sim-tests weft-metadata weft-metadata-state
 sim: setup ## run the deterministic simulation with thousands of seeds (SEEDS=…), or replay one (SEED=…)
 	$(if $(SEED),SEED=$(SEED) $(if $(STEPS),STEPS=$(STEPS)),SEEDS=$(SEEDS)) $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-sim-tests --test sim seeds:: -- --nocapture
 	$(if $(SEED),,VERDICT_SEEDS=20000 $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-node --lib one_faulty_device)
-	$(if $(SEED),,CLEAR_SEEDS=40 $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-node --test node clears:: -- --include-ignored --nocapture)
+	$(if $(SEED),,CLEAR_SEEDS=40 $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-node --test node -- clears:: lending:: --include-ignored --nocapture)
 
 chaos: setup fault-tools ## run a cluster of real processes under load, with random faults of networks, processes and disks (needs root; SEED=…, MINUTES=…, KINDS=…)
 	$(WEFT_FOR_TESTS) --bin weft-chaos

@@ -3,9 +3,11 @@
 The ranks of an engine are in one process.
 """
 
+import os
 import unittest
 from collections import Counter
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from types import SimpleNamespace
 
 import torch
@@ -38,6 +40,9 @@ SAVED, LOADED = [5, 1, 7], [2, 3, 6]
 """Numbers of the pages. A tail has only the last."""
 USUAL = {"size": PAGES * PAGE, "page_size": PAGE, "dtype": torch.bfloat16, "device": "cpu", "enable_memory_saver": False}
 LATENT = {"kv_lora_rank": 96, "qk_rope_head_dim": 32}
+SMALL_STATE = {"intermediate_size": 256, "n_groups": 1, "num_heads": 4, "head_dim": 64, "state_size": 24}
+QWEN_STATE = {"intermediate_size": 2048, "n_groups": 4, "num_heads": 16, "head_dim": 128, "state_size": 128}
+"""Of one of four ranks of Qwen3.5-397B."""
 
 
 def cache_of(pool, *tails: ComponentType, state=None) -> SimpleNamespace:
@@ -55,16 +60,19 @@ def sparse() -> SimpleNamespace:
     return cache_of(memory_pool.DSATokenToKVPool(**USUAL, **LATENT, layer_num=3, index_head_dim=128, kv_cache_dim=128))
 
 
+def glm() -> SimpleNamespace:
+    sizes = {"kv_lora_rank": 512, "qk_rope_head_dim": 64, "index_head_dim": 128, "kv_cache_dim": 656}
+    return cache_of(memory_pool.DSATokenToKVPool(**USUAL | {"dtype": torch.float8_e4m3fn}, **sizes, layer_num=3))
+
+
 def minimax() -> SimpleNamespace:
     layers = {"dense_layer_ids": [0], "sparse_layer_ids": [1, 2], "disable_value_sparse_layer_ids": [2]}
     heads = {"head_num": 1, "head_dim": 32, "idx_head_dim": 16}
     return cache_of(memory_pool.MiniMaxSparseKVPool(**USUAL, **heads, **layers, start_layer=0, end_layer=3))
 
 
-def recurrent(**attention) -> SimpleNamespace:
-    shape = Mamba2StateShape.create(
-        tp_world_size=1, intermediate_size=256, n_groups=1, num_heads=4, head_dim=64, state_size=24, conv_kernel=4
-    )
+def recurrent(state: dict = SMALL_STATE, head_dim: int = 32, **attention) -> SimpleNamespace:
+    shape = Mamba2StateShape.create(tp_world_size=1, conv_kernel=4, **state)
     requests = memory_pool.HybridReqToTokenPool(
         size=2,
         mamba_size=PAGES,
@@ -77,7 +85,7 @@ def recurrent(**attention) -> SimpleNamespace:
         enable_mamba_extra_buffer=False,
     )
     layers = {"full_attention_layer_ids": [2], "mamba_pool": requests.mamba_pool}
-    pool = memory_pool.HybridLinearKVPool(**USUAL, head_num=1, head_dim=32, **layers, **attention)
+    pool = memory_pool.HybridLinearKVPool(**USUAL, head_num=1, head_dim=head_dim, **layers, **attention)
     return cache_of(pool, ComponentType.MAMBA, state=requests.state)
 
 
@@ -189,6 +197,20 @@ class DevicePools(SglangFixture, unittest.TestCase):
     def test_states_beside_latent_attention(self):
         stored = self.share(lambda: recurrent(use_mla=True, **LATENT))
         self.assertEqual([[bool(size) for size in stored[name]] for name in ("kv", "mamba")], [[True, False], [True, True]])
+
+    def recipe(self, title: str, stored: dict[str, list[int]], least: int):
+        ratio = sum(map(sum, stored.values())) / least
+        with Path(os.environ.get("RECIPES_TABLE", os.devnull)).open("a") as table:
+            print(f"| {title} | \N{EN DASH} | {ratio:.2f} |", file=table)
+        self.assertTrue(1 <= ratio <= 1.25, ratio)
+
+    def test_the_recipe_of_glm(self):
+        self.recipe("GLM-5.2 | SGLang, a rank of DP attention", self.share(glm, 1, 1), len(NAMES) * PAGE * 3 * (656 + 132))
+
+    def test_the_recipe_of_qwen(self):
+        stored = self.share(lambda: recurrent(QWEN_STATE, 256), size=4, heads=2)
+        state = 64 * 128 * 128 * 4 + (8192 + 2 * 16 * 128) * 3 * 2
+        self.recipe("Qwen3.5-397B | SGLang, TP 4", stored, len(NAMES) * PAGE * 2 * 2 * 256 * 2 + 2 * state)
 
     def test_deepseek_v4_is_stored_once(self):
         stored = self.share(deepseek_v4)

@@ -66,6 +66,7 @@ CHECKS = [
     Check("install-from-git", FROM_GIT, 35),
     target("gpu", 30, GPU),
     target("measurements", 20),
+    target("recipes", 5),
     target("speeds", 5),
     Check("pace", "make pace PROGRAMS=target/release-build/release", 60),
     target("bench", 45),
