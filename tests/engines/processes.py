@@ -11,7 +11,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "lab"))
 from harness.ports import free_port, listens, metric, page
-from harness.process import Process
+from harness.process import Process, state_of
 from harness.settings import connector_config, tier_config
 from harness.up import Up
 from harness.waiting import PATIENCE, await_that
@@ -51,6 +51,12 @@ class Cluster(Up):
 
     def kill_node(self, node: int) -> None:
         self.kill_one(f"node-{node}")
+
+    def stop_node(self, node: int) -> None:
+        """Ends a node daemon, which saves its memory first."""
+        pid = self.pids()[f"node-{node}"]
+        os.kill(pid, signal.SIGTERM)
+        await_that("the daemon has ended", lambda: state_of(pid) == "Z")
 
     def start_again(self, node: int) -> None:
         self.start_one(f"node-{node}", self.admin(node))

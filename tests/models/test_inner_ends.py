@@ -1,5 +1,7 @@
 """Hits that end inside a block, with a whole recurrent engine: the same tokens as after a hit in its own cache."""
 
+import json
+
 from processes import await_that
 
 from fleet import Fleet, ids
@@ -37,7 +39,7 @@ class InnerEnds(Fleet):
         engine.ask(ids(1, 300))
         own = [engine.ask(ids(1, length), salt="own") for length in (300, 500)][-1]
         engine.stop()
-        self.assertEqual(self.weft("drain", "node-2", "--within", "0s", "--yes").returncode, 0)
+        self.cluster.stop_node(2)
         self.cluster.start_again(2)
         loaded = self.cluster.metric(2, 'weft_node_loaded_blocks_total{source="disk"')
         self.assertEqual(self.member(node=2).ask(ids(1, 500)), own)
@@ -49,8 +51,11 @@ class InnerEnds(Fleet):
         self.assertEqual(engine.ask_anew(prompt).cached, 80)
         self.assertEqual(self.weft("tenant", "add", "demo", "--unsalted").returncode, 0)
         self.about("lookup", prompt)
-        self.about("pin", prompt, "--tenant", "demo", "--for", "1h")
+        pin = json.loads(self.about("pin", prompt, "--tenant", "demo", "--for", "1h", "--json"))
         self.member(node=2)
         self.assertIn("node-2 has", self.about("push", prompt + ids(2, 100), "--to", "node-2"))
+        self.about("clear", prompt, "--yes")
+        self.assertEqual(engine.ask_anew(prompt).cached, 80, "it is pinned")
+        self.assertEqual(self.weft("unpin", str(pin["lease"]), "--yes").returncode, 0)
         self.about("clear", prompt, "--yes")
         self.assertEqual(engine.ask_anew(prompt).cached, 0)

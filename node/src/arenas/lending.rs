@@ -1,7 +1,7 @@
 //! Memory for the blocks that other nodes [lodge](crate::lending) here.
 //!
 //! A contract without an engine on this host gets an arena at once if there is memory that no arena has. It is the first to
-//! be given up when an engine needs memory. If there is none, the next [balance](super::balance) takes it from arenas
+//! be given up when an engine needs memory. If there is none, the next [balance](mod@super::balance) takes it from arenas
 //! without engines, and from those that their engines leave empty, as decode engines do that store nothing.
 
 use std::sync::Arc;
