@@ -24,7 +24,7 @@ pub(crate) struct CacheCreation {
 impl CacheCreation {
     pub(crate) fn new(promise: &Promise, expected_hit_tokens: u32) -> Self {
         let parts = promise.parts.iter().zip(&promise.answer.kept);
-        let parts = parts.map(|(part, blocks)| (part.for_at_least, blocks * promise.block_size.get()));
+        let parts = parts.map(|(part, blocks)| (part.for_at_least, promise.tokens(*blocks as usize)));
         Self { parts: parts.collect(), expected_hit_tokens }
     }
 
@@ -71,10 +71,10 @@ impl CacheCreation {
 
 /// Value of the header `x-weft-kept`.
 pub(crate) fn header(promise: &Promise) -> String {
-    let Promise { answer: promised, block_size: block, .. } = promise;
+    let promised = &promise.answer;
     let part = |(part, kept): (&PromisedPart, &u32)| {
-        let asked = part.blocks * block.get() as usize;
-        format!("{} of {asked} tokens for {} s", kept * block.get(), part.for_at_least.as_secs())
+        let [kept, asked] = [*kept as usize, part.blocks].map(|blocks| promise.tokens(blocks));
+        format!("{kept} of {asked} tokens for {} s", part.for_at_least.as_secs())
     };
     let parts: Vec<_> = promise.parts.iter().zip(&promised.kept).map(part).collect();
     let is_refused =
@@ -109,7 +109,12 @@ mod tests {
         };
         let kept = parts.iter().map(|(_, _, kept)| *kept).collect();
         let answer = Promised { kept, lacks_blocks: false, promised, budget: 100 };
-        Promise { parts: parts.iter().map(part).collect(), block_size: BlockSize::DEFAULT, answer }
+        Promise {
+            parts: parts.iter().map(part).collect(),
+            block_size: BlockSize::DEFAULT,
+            hit_tokens_max: u32::MAX,
+            answer,
+        }
     }
 
     fn usage(parts: &[(usize, u64, u32)], expected: u32, usage: &str) -> Option<Value> {

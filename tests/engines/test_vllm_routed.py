@@ -54,6 +54,8 @@ class RoutedEngines:
 
     model: ClassVar[str]
     settings: ClassVar[dict] = {}
+    hit = 576
+    """Tokens of a prompt of the default length that hit. Those of its full blocks are 576."""
 
     @classmethod
     def setUpClass(cls):
@@ -167,8 +169,8 @@ class RoutedEngines:
         series = 'weft_node_loaded_tokens_total{model="tiny"'
         before = self.cluster.metric(node, series)
         answer = self.ask(node, prompt)
-        self.assertEqual((answer.cached, answer.tokens), (576, first.tokens))
-        self.assertEqual(self.cluster.metric(node, series) - before, 576)
+        self.assertEqual((answer.cached, answer.tokens), (self.hit, first.tokens))
+        self.assertEqual(self.cluster.metric(node, series) - before, self.hit)
         return answer
 
     def test_1_the_router_predicts_hits_in_the_engine_at_its_node_and_at_another(self):
@@ -181,7 +183,10 @@ class RoutedEngines:
     def test_2_a_shared_beginning_hits_once_a_prompt_has_branched_there(self):
         shared = text(400)
         self.store(1, shared + text(200))
-        self.assert_predicted(self.store(1, shared + text(200)))
+        second = self.store(1, shared + text(200))
+        # If hits may end inside a block, routers assume a state after any block.
+        if self.hit == 576:
+            self.assert_predicted(second)
         third = self.ask(2, shared + text(200))
         self.assertEqual(third.cached, 384)
         self.assert_predicted(third)
@@ -191,7 +196,7 @@ class RoutedEngines:
         pin = self.by_prompt(pinned, "pin", "--tenant", "demo", "--for", "1h")
         self.addCleanup(self.weft, "unpin", str(pin["lease"]), "--yes")
         answers = {pinned: self.store(1, pinned), kept: self.store(1, kept, cache_control={"type": "ephemeral"})}
-        self.assertEqual(answers[kept].kept, "576 of 576 tokens for 300 s")
+        self.assertEqual(answers[kept].kept, f"{self.hit} of {self.hit} tokens for 300 s")
         self.store(1, other)
         self.evict(1, other)
         for prompt, first in answers.items():
@@ -211,7 +216,10 @@ class RoutedEngines:
         (pushed,) = self.by_prompt(prompt, "push", "--to", "node-2")["prefixes"]
         await_that("it is usable there", lambda: self.held(prompt, "node-2/host") == 576)
         cleared = self.by_prompt(prompt, "clear", "--yes")
-        self.assertEqual([node["removed"] for node in cleared["nodes"]], [pushed["fetched"]] * 2)
+        # Before an inner end, the first node also has the state after the last full block.
+        self.assertEqual(
+            [node["removed"] for node in cleared["nodes"]], [pushed["fetched"] + (self.hit > 576), pushed["fetched"]]
+        )
         self.forget(1)
         self.assertEqual(self.ask(1, prompt).cached, 0)
 
@@ -254,6 +262,11 @@ class RoutedEngines:
 
 class Recurrent(RoutedEngines, unittest.TestCase):
     model = "qwen35"
+
+
+class InnerEnds(Recurrent):
+    settings: ClassVar[dict] = {"prefix_match_unit": 16}
+    hit = 608
 
 
 class Speculative(RoutedEngines, unittest.TestCase):

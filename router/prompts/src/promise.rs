@@ -12,8 +12,18 @@ pub struct Promise {
     pub parts: Vec<PromisedPart>,
     /// Size of the blocks.
     pub block_size: BlockSize,
+    /// Tokens of the longest hit. That ends inside the last block if the engine has announced an inner end.
+    pub hit_tokens_max: u32,
     /// What the node has answered.
     pub answer: Promised,
+}
+
+impl Promise {
+    /// Tokens of so many leading blocks.
+    #[must_use]
+    pub fn tokens(&self, blocks: usize) -> u32 {
+        u32::try_from(blocks * self.block_size.tokens()).unwrap_or(u32::MAX).min(self.hit_tokens_max)
+    }
 }
 
 /// The beginning of a prompt, up to a block.

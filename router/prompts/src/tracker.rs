@@ -187,7 +187,13 @@ impl Tracker {
         let under = UnderKey::of_blocks(&job.key, job.expected.blocks.to_vec(), job.tokens, &*job.residency);
         let prompt = EnginePrompt { tokens: job.tokens, is_stored, blocks: job.expected.blocks.to_vec() };
         let described = describe(0, &job.outline, &prompt, job.recalled.whole.as_ref());
-        let prompt_blocks = job.tokens / job.key.block_tokens.get();
+        let (prompt_blocks, hit_tokens_max) = match under.rule.unit() {
+            Some(unit) => {
+                let last = (job.tokens as usize).saturating_sub(under.rule.lookahead().max(1));
+                (prompt.blocks.len() as u32, (last - last % unit) as u32)
+            }
+            None => (job.tokens / job.key.block_tokens.get(), u32::MAX),
+        };
         let described = described.map(|described| Conversation { blocks: prompt.blocks, prompt_blocks, ..described });
         // A template may print the system prompt before a marked tool.
         let least = job.outline.system.as_ref().map_or(0, |_| job.outline.head.bytes as usize);
@@ -204,7 +210,12 @@ impl Tracker {
         let evidence = if is_stored { Evidence::Announced } else { Evidence::InMemory };
         let Some(promised) = self.keeper.promise(&job.expected, &parts, evidence).await else { return };
         let lacks_blocks = promised.lacks_blocks;
-        _ = tell.send(Promise { parts: parts.clone(), block_size: job.key.block_tokens, answer: promised });
+        _ = tell.send(Promise {
+            parts: parts.clone(),
+            block_size: job.key.block_tokens,
+            hit_tokens_max,
+            answer: promised,
+        });
         if lacks_blocks {
             // An engine stores the last blocks of a prompt after its first token.
             sleep(LISTED_AFTER).await;
