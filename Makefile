@@ -164,7 +164,7 @@ stage-engines: versions-tools
 		test_lmcache.LMCache.test_values_of_one_server_are_found_by_another_through_the_other_node)
 
 stage-models: versions-tools
-	$(call timed,models,$(TEST_MODELS) test_checksum test_declarations test_documentation test_healing test_identity test_sharing test_verification)
+	$(call timed,models,$(TEST_MODELS) test_checksum test_declarations test_documentation test_healing test_identity test_inner_ends test_sharing test_verification)
 
 stage-versions: versions-tools
 	$(call timed,versions,$(TEST_VERSIONS))
