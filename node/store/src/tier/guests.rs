@@ -74,11 +74,13 @@ impl HostTier {
         oldest.map_or(Vacancy::None, |kept| Vacancy::AfterGuests(self.now - kept.stored_at))
     }
 
-    /// Reserves a slot for a guest. A block that is here already is no longer spare for the peer's sake.
+    /// Reserves a slot for a guest. A block that is here already is no longer spare for the peer's sake, and counts
+    /// as new: else a prompt that has grown since would lose its beginning first.
     pub fn reserve_guest(&mut self, owner: Owner, block: &BlockHash) -> Reservation {
         if let Some(notes) = self.notes_mut(&block.index_key()) {
             notes.is_ceded = false;
             self.review_spare_of(block);
+            self.renew_guest(block);
             return if self.lists(block) { Reservation::Present } else { Reservation::Pending };
         }
         let account = self.owned.tenants.account(owner);

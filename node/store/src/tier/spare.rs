@@ -121,6 +121,17 @@ impl HostTier {
         own.or_else(|| self.owned.by_age(account).next().filter(is_guest))
     }
 
+    /// If this block is a guest, makes it the newest one.
+    pub(super) fn renew_guest(&mut self, block: &BlockHash) {
+        let Some(slot) = self.find(block).filter(|slot| self.spares.kinds[slot.index()] == Some(Kind::Guest)) else {
+            return;
+        };
+        self.spares.lists.unlink(slot);
+        self.spares.lists.push(Kind::Guest as usize, slot);
+        let now = self.now;
+        self.change_kept(slot, |kept| kept.stored_at = now);
+    }
+
     /// Counts a spare block that makes room.
     pub(super) fn count_dropped(&mut self, slot: SlotIndex) {
         match self.spares.kinds[slot.index()] {

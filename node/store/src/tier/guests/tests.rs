@@ -88,6 +88,18 @@ fn a_guest_that_has_gone_home_makes_room_first_unless_it_is_lodged_again() {
 }
 
 #[test]
+fn a_guest_that_is_lodged_again_is_the_newest() {
+    let mut tier = tier();
+    lodge(&mut tier, 0..16);
+    tier.pass(7);
+    // The beginning of a chat that has gone on at its host, and now leaves that after its end.
+    lodge(&mut tier, 100..101);
+    lodge(&mut tier, 1..2);
+    lodge(&mut tier, 200..215);
+    assert_eq!((held(&tier, 0..101), held(&tier, 1..2), tier.vacancy()), (1, 1, Vacancy::AfterGuests(0)));
+}
+
+#[test]
 fn a_guest_is_passed_on_to_nobody_until_an_engine_here_has_used_it() {
     let mut tier = tier();
     tier.make_offers();
