@@ -95,6 +95,10 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 	$$sudo apt-get update -qq && \
 	$$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1) >/dev/null )
 
+# Installs what Mooncake links. That includes the RDMA libraries, even if it only uses TCP.
+MOONCAKE_LIBRARIES = ( for library in ibverbs rdmacm numa uring curl; do PATH=$$PATH:/sbin ldconfig -p | grep -q "lib$$library\.so" || exit 1; done ) || \
+	$(call install,libibverbs1 librdmacm1 libnuma1 liburing2 libcurl4)
+
 # Runs a stage of the tests, and prints its time and that of the CPU. Those that fail are listed in a file.
 timed = @bash -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; time ( $(2) )' || { echo stage-$(1) >> $(FAILED); exit 1; }
 FAILED = target/failed-stages
@@ -118,8 +122,7 @@ else
 endif
 
 rivals: $(if $(filter sglang,$(ENGINE)),versions-tools,engine-tools) fault-tools $(if $(PROGRAMS),,release) ## replay agents on real engines, alone and with weft, vLLM's offloading and LMCache (ENGINE=sglang: its HiCache and Mooncake Store; TRACE=…; MODEL=…; ARGS='--only weft'; PROGRAMS=folder of built ones)
-	@# Mooncake links the RDMA libraries, even if it only uses TCP.
-	@[ "$(ENGINE)" != sglang ] || PATH=$$PATH:/sbin ldconfig -p | grep -q liburing || $(call install,libibverbs1 librdmacm1 liburing2 libcurl4)
+	@[ "$(ENGINE)" != sglang ] || $(MOONCAKE_LIBRARIES)
 	@$(call real,$(or $(PROGRAMS),$(dir $(RELEASED))),rivals) $(if $(ENGINE),--engine '$(ENGINE)') $(if $(TRACE),--trace '$(TRACE)')
 
 report: engine-tools build ## check `weft report` against real engines: their counters, a run without nodes, and other sizes of memory (ARGS='--seed 1')
@@ -409,8 +412,7 @@ peers: release ## compare with other software: routers (haproxy, vllm-router, sg
 	@[ -d $(PEERS)/dynamo ] || { python3 -m venv $(PEERS)/dynamo && \
 		$(PEERS)/dynamo/bin/pip install --quiet ai-dynamo-runtime msgspec packaging pyyaml && \
 		$(PEERS)/dynamo/bin/pip install --quiet --no-deps ai-dynamo; }
-	@# Mooncake links the RDMA libraries, even if it only uses TCP.
-	@ldconfig -p | grep -q libibverbs || $(call install,libibverbs1 librdmacm1 libnuma1 liburing2)
+	@$(MOONCAKE_LIBRARIES)
 	@[ -d $(PEERS)/mooncake ] || { python3 -m venv $(PEERS)/mooncake && $(PEERS)/mooncake/bin/pip install --quiet --no-deps mooncake-transfer-engine-non-cuda; }
 	@# A missed goal is an error, but the other comparison should run nevertheless.
 	$(RELEASED) bench transfer --peers $(PEERS); status=$$?; $(RELEASED) bench router --peers $(PEERS) && exit $$status
