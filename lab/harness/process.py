@@ -107,6 +107,8 @@ class Process:
 def state_of(pid: int) -> str:
     """Return the kernel's letter for the state of any process: `T` if it is stopped, `Z` if it has ended."""
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
+        state = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
+        # The first thread may end before the others, which keep the ports in use.
+        return "R" if state == "Z" and len(list(Path(f"/proc/{pid}/task").iterdir())) > 1 else state
     except OSError:
         return "Z"

@@ -135,11 +135,11 @@ pub fn kill(pid: u32, signal: Signal) -> Result<()> {
     kill_process(raw(pid)?, signal).with_context(|| format!("cannot signal process {pid}"))
 }
 
-/// Whether the process exists and has not ended (a zombie has).
+/// Whether the process exists and has not ended. A zombie has, once its other threads are gone: until then, its ports are in use.
 #[must_use]
 pub fn alive(pid: u32) -> bool {
-    let state = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let zombie = state.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z'));
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let zombie = status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n");
     raw(pid).is_ok_and(|pid| test_kill_process(pid).is_ok()) && !zombie
 }
 
