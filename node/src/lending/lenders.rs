@@ -95,7 +95,8 @@ mod tests {
 
     fn node(name: &str, incarnation: u64) -> NodeSpec {
         let addr = "127.0.0.1:1".parse().unwrap();
-        let (id, incarnation) = (name.parse().unwrap(), Incarnation::new(incarnation));
+        let id = name.parse().unwrap();
+        let incarnation = Incarnation::new(incarnation);
         NodeSpec { id, incarnation, fabric: addr, bulk: addr, capacity: BTreeMap::new(), labels: BTreeMap::new() }
     }
 

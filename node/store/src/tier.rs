@@ -5,6 +5,7 @@
 //! not fit a slot's state is an error.
 
 mod backed;
+mod checkpoints;
 mod claims;
 mod guests;
 mod handover;
@@ -21,6 +22,7 @@ mod spare;
 mod tenants;
 mod turnover;
 mod turns;
+mod vacancy;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -32,8 +34,9 @@ use weft_types::{BlockHash, Checksum, IndexKey, Owner};
 
 use self::backed::Devices;
 pub use self::backed::{DeviceId, Recaller};
+use self::checkpoints::Checkpoints;
+pub use self::checkpoints::PromptEnds;
 use self::claims::Claim;
-pub use self::guests::Vacancy;
 use self::horizon::Horizon;
 pub use self::leased::LeasedKeys;
 use self::notes::Notes;
@@ -45,8 +48,7 @@ use self::spare::Spares;
 use self::tenants::Owned;
 pub use self::tenants::Use;
 pub use self::turnover::{Durations, Turnover};
-pub use self::turns::PromptEnds;
-use self::turns::Turns;
+pub use self::vacancy::Vacancy;
 use crate::recent::Recent;
 use crate::{Account, ChangeLog, EvictionPolicy, Tenants, TierChange};
 
@@ -79,7 +81,7 @@ pub struct HostTier {
     devices: Devices,
     spares: Spares,
     horizon: Horizon,
-    turns: Turns,
+    checkpoints: Checkpoints,
     /// Number of loads, which wraps around.
     loads: u32,
     /// Complete blocks that wait for the tier below.
@@ -283,7 +285,7 @@ impl HostTier {
             devices: Devices::default(),
             spares: Spares::new(slots),
             horizon: Horizon::new(slots),
-            turns: Turns::default(),
+            checkpoints: Checkpoints::default(),
             loads: 0,
             waiting: 0,
             settled_at: 0,

@@ -6,24 +6,12 @@
 //! - a guest takes only a free slot or that of another guest, and makes room before any block of this host;
 //! - a guest is offered neither to a peer nor to the tier below, until an engine here has used it. So no block circles.
 
-use serde::{Deserialize, Serialize};
 use weft_attach::SlotIndex;
 use weft_types::{BlockHash, Owner};
 
 use super::offers::{NEW_SHARE, window};
-use super::{HostTier, Reservation};
+use super::{HostTier, Reservation, Vacancy};
 use crate::disk::Candidate;
-
-/// What a tier has for further guests. Append, never renumber.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Vacancy {
-    /// Its own engines need all slots.
-    None,
-    /// The slots of earlier guests, the oldest of which has stayed for so many seconds.
-    AfterGuests(u32),
-    /// Slots that nobody needs.
-    Free,
-}
 
 impl HostTier {
     /// Whether it is nearly full of this host's own blocks.
@@ -124,16 +112,6 @@ impl HostTier {
         let mut guests: Vec<_> = self.spares.staying_guests().filter_map(|slot| self.candidate_in(slot)).collect();
         guests.reverse();
         guests
-    }
-
-    /// Slots that this host's blocks can get without any of them being lost.
-    pub(super) fn own_room(&self) -> usize {
-        self.room() + self.held.guests
-    }
-
-    /// How many of the blocks that are evicted next count as about to be.
-    pub(super) fn lacking_room(&self) -> usize {
-        window(self.slots.len()).saturating_sub(self.own_room())
     }
 }
 

@@ -119,7 +119,7 @@ impl HostTier {
 
     /// Queues a complete block for the tier below, so that it outlives a crash.
     pub(super) fn offer_ahead(&mut self, slot: SlotIndex) {
-        if !self.turns.is_provisional(&self.slots[slot.index()].block) {
+        if !self.checkpoints.is_provisional(&self.slots[slot.index()].block) {
             self.queue_offer(slot.index());
         }
     }
@@ -193,6 +193,16 @@ impl HostTier {
         let parent = Some(notes.parent).filter(|name| *name != 0);
         let leased = self.claim_on(&block).is_some();
         Candidate { block, owner, parent, used, leased, is_leaving: false, is_shared: notes.is_shared }
+    }
+
+    /// Slots that this host's blocks can get without any of them being lost.
+    pub(super) fn own_room(&self) -> usize {
+        self.room() + self.held.guests
+    }
+
+    /// How many of the blocks that are evicted next count as about to be.
+    pub(super) fn lacking_room(&self) -> usize {
+        window(self.slots.len()).saturating_sub(self.own_room())
     }
 }
 

@@ -1,3 +1,5 @@
+//! Which blocks are lodged, and which make room for guests.
+
 use std::ops::Range;
 use std::sync::Arc;
 

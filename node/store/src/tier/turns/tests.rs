@@ -1,6 +1,9 @@
+//! Which checkpoints of a chat make room first, and which are written.
+
 use weft_types::{Checksum, Owner};
 
 use super::*;
+use crate::tier::checkpoints::PAUSED_AFTER;
 use crate::{Lru, Reservation};
 
 const SLOTS: u32 = 16;
