@@ -68,6 +68,8 @@ class OneRank(Tails):
         missed = partial(self.cluster.metric, 1, "weft_node_missed_write_backs_total")
         before, longer = missed(), second
         self.talk(engine, first)
+        # Unless a chat has branched there, later turns outdate the tail of its first one.
+        self.talk(engine, [text + prompt(PAGE) for text in second])
         for _ in range(2):
             longer = [text + prompt(LONG // 4) for text in longer]
             longer = self.next_turns(longer, self.talk(engine, longer))
