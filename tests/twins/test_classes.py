@@ -21,7 +21,7 @@ from weft_kv.vllm.worker import WorkerHalf
 from classes import LAYERS, ClassesTwin
 from faults import Faults
 from player import LatePlayer, Player, Record
-from scenario import Scenario
+from scenario import NODE_FAULTS, Scenario
 from stream import STREAM
 from verdict import calm_costs, differences, excesses
 
@@ -68,6 +68,17 @@ def allow_for_late_arrivals(twin: ClassesTwin, scenario: Scenario, alone: Record
     for seed in range(8):
         for costs, late in zip(alone.costs, LatePlayer(twin, seed).play(scenario).costs, strict=True):
             costs["computed_tokens"] = max(costs["computed_tokens"], late["computed_tokens"])
+
+
+def allow_for_skipped_tails(scenario: Scenario, alone: Record, with_weft: Record) -> None:
+    """A load that passes a branch leaves no tail there on the device. If the node is down in the next round, that is computed."""
+    faults, loaded = [], 0
+    for each, expected, got in zip(scenario.rounds, alone.costs, with_weft.costs, strict=True):
+        begun = [action.arguments[0] for action in each.actions if action.name == "fault"]
+        faults = faults[-1:] + [fault for fault in begun if fault in NODE_FAULTS]
+        if {"hang", "kill"} & set(faults):
+            expected["computed_tokens"] += loaded
+        loaded = got["loaded_tokens"]
 
 
 class Twins(unittest.TestCase):
@@ -138,6 +149,8 @@ class Twins(unittest.TestCase):
         if any(found.startswith("computed_tokens") for found in differences(scenario, alone, with_weft)):
             print(f"seed {seed}: comparing computed tokens with those of late arrivals", flush=True)
             allow_for_late_arrivals(twins[0], scenario, alone)
+            if kind != "full":
+                allow_for_skipped_tails(scenario, alone, with_weft)
         if found := list(differences(scenario, alone, with_weft)):
             self.fail("\n".join([f"{kind} {vllm} {weft}", *found[:8]]))
 
