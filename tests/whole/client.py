@@ -21,6 +21,8 @@ class Response:
     ended: float = 0
     engine: str = ""
     error: str = ""
+    prompt: list[int] = field(default_factory=list)
+    """The tokens of a chat, if the engine says."""
     text: str = ""
     tokens: list[int] = field(default_factory=list)
     logprobs: list[list[float]] = field(default_factory=list)
@@ -39,6 +41,7 @@ class Response:
     def add(self, part: dict) -> None:
         self.error += str(part.get("error", ""))
         self.usage = part.get("usage") or self.usage
+        self.prompt = part.get("prompt_token_ids") or self.prompt
         for choice in part.get("choices", ()):
             self.text += choice.get("text") or choice.get("delta", choice.get("message", {})).get("content") or ""
             self.tokens += choice.get("token_ids") or choice.get("response_token_ids") or ()

@@ -2,7 +2,9 @@
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
+from agents import USUAL
 from client import HANGS, Response, ask
 from engines import QUEUED_MAX
 from installation import Installation
@@ -13,19 +15,43 @@ ROUNDING = 0.01
 
 
 def faults(installation: Installation, week: Week, responses: list[Response]) -> Iterator[str]:
-    differences = {at: [] for at, one in enumerate(responses) if one.tokens or one.is_whole}
+    expected = {at: {} for at, one in enumerate(responses) if one.tokens or one.is_whole}
     for version in (1, 0):
         installation.reference.load_weights(installation.weights[version])
-        due = [at for at in differences if version in week.versions_of(responses[at])]
+        due = [at for at in expected if version in week.versions_of(responses[at])]
         with ThreadPoolExecutor(QUEUED_MAX // 2) as pool:
-            expected = pool.map(lambda at: ask(installation.reference.url, responses[at].request), due)
-            for at, one in zip(due, expected, strict=True):
-                differences[at].append(difference(responses[at], one))
+            references = pool.map(lambda at: ask(installation.reference.url, responses[at].request), due)
+            for at, one in zip(due, references, strict=True):
+                expected[at][version] = one
     for at, got in enumerate(responses):
         if not got.is_whole and (got.error == HANGS or not any(span.touches(got) for span in week.aborts)):
             yield f"request {at} at {got.engine or 'the router'}: {got.error or got.finish_reason}"
-        elif at in differences and all(differences[at]):
-            yield f"request {at} at {got.engine}, with {got.cached_tokens} cached tokens: {differences[at][-1]}"
+        elif at in expected:
+            differences = {version: difference(got, one) for version, one in expected[at].items()}
+            if all(differences.values()) and not has_changed_weights(installation, got, expected[at]):
+                yield f"request {at} at {got.engine}, with {got.cached_tokens} cached tokens, by weights: {differences}"
+
+
+def has_changed_weights(installation: Installation, got: Response, expected: dict[int, Response]) -> bool:
+    """Whether one version has computed the beginning, and the other one the rest.
+
+    A pause of vLLM 0.32 does not wait for preempted requests. They go on after it, with the new weights.
+    """
+    for old, reference in expected.items() if len(expected) > 1 else ():
+        agreeing = max(count for count in range(len(got.tokens)) if not difference(part(got, slice(count)), reference))
+        if agreeing:
+            installation.reference.load_weights(installation.weights[1 - old])
+            rest = part(got, slice(agreeing, None))
+            prompt = got.request.get("prompt", got.prompt) + got.tokens[:agreeing]
+            request = USUAL | {"prompt": prompt, "logprobs": 2, "max_tokens": len(rest.tokens), "ignore_eos": True}
+            if not difference(rest, ask(installation.reference.url, request)):
+                print(f"a response of {got.engine} goes on with new weights after {agreeing} tokens", flush=True)
+                return True
+    return False
+
+
+def part(response: Response, positions: slice) -> Response:
+    return replace(response, tokens=response.tokens[positions], logprobs=response.logprobs[positions], finish_reason=None)
 
 
 def difference(got: Response, expected: Response) -> str:
