@@ -22,11 +22,12 @@ class Shapes(ClusterFixture):
     split: ClassVar[dict] = {}
     ranks = 1
     tables = 1
+    weft: ClassVar[dict] = {}
 
     def settings(self, name: str, node: int | None) -> dict:
         if node is None:
             return self.split
-        return self.split | connector(self.cluster.engine(node, name) | {"load_deadline": 5.0, "deadline": 5.0})
+        return self.split | connector(self.cluster.engine(node, name) | {"load_deadline": 5.0, "deadline": 5.0} | self.weft)
 
     def engine(self, name: str, node: int | None = None) -> Engine:
         engine = Engine(self.root / "model", self.root / f"{name}.log", self.settings(name, node))
@@ -110,6 +111,8 @@ class Windows(Shapes, unittest.TestCase):
 
     model: ClassVar[dict] = {"layers": 3, "window": 64}
     tables = 3
+    weft: ClassVar[dict] = {"layout": "former"}
+    """With windows in every block. `tests/models` has the newest one."""
 
 
 if __name__ == "__main__":
