@@ -81,7 +81,9 @@ def spoil_a_byte(worker, rank: int) -> None:
         slots = sum(load(self, lookup, transfer, ready))
         # Layers only read as far back as their window; the last layer reads everything.
         layer, view = list(self._views.items())[-1]
-        view[next(filter(None, transfer.tables[layer.group]))].view(torch.uint8).view(-1)[VALUES_AT + 1] = 0x7F
+        # Tails are loaded by a transfer of their own, which has no pages of that layer.
+        if table := transfer.tables.get(layer.group):
+            view[next(filter(None, table))].view(torch.uint8).view(-1)[VALUES_AT + 1] = 0x7F
         yield slots
 
     DeviceCopies.load = spoilt

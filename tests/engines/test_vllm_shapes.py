@@ -72,7 +72,9 @@ class Shapes(ClusterFixture):
         self.assertGreater(two.ask({"counts": True})["failed"], 0)
         self.assertEqual(tokens(all_found(LONGER)), tokens(longer))
         # Negative control for the part of the cache that only the last rank has.
-        self.assertNotEqual(tokens(two.generate(PROMPTS, spoil=self.ranks - 1, forget=True)), tokens(expected))
+        spoilt = two.generate(PROMPTS, spoil=self.ranks - 1, forget=True)
+        self.assertEqual([result["cached"] for result in spoilt], [loadable(result) for result in spoilt])
+        self.assertNotEqual(tokens(spoilt), tokens(expected))
 
 
 class Tensor(Shapes, unittest.TestCase):
@@ -111,8 +113,12 @@ class Windows(Shapes, unittest.TestCase):
 
     model: ClassVar[dict] = {"layers": 3, "window": 64}
     tables = 3
+
+
+class WindowsInEveryBlock(Windows):
+    """The layout that earlier releases have stored."""
+
     weft: ClassVar[dict] = {"layout": "former"}
-    """With windows in every block. `tests/models` has the newest one."""
 
 
 if __name__ == "__main__":
