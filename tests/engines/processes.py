@@ -73,6 +73,14 @@ class Cluster(Up):
         self.kill_node(node)
         self.start_again(node)
 
+    def stop_lending(self) -> None:
+        """Restarts the daemons so that what a node evicts is lost. Else its peer has some of it, as timing decides."""
+        for node in (1, 2):
+            config = self.state / f"config/node-{node}.toml"
+            config.write_text(f"pool_memory = false\n{config.read_text()}")
+            self.kill_node(node)
+            self.start_again(node)
+
     def await_disk(self, node: int) -> None:
         """Waits until a node has written to its disk what it will: the blocks that were used again. Nothing announces that."""
         written = -1.0

@@ -30,6 +30,12 @@ class Linked(SglangFixture):
     split: ClassVar[dict] = {}
     """Settings of SGLang."""
 
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        # These tests count what a device and its own node hold together.
+        cls.cluster.stop_lending()
+
     def start(self, model: str = "model", **settings) -> SglangProcess:
         return super().start(model, is_linked=True, dtype="float32", **self.split | settings)
 
