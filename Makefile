@@ -255,6 +255,7 @@ SIM_OPTIMISED = $(foreach crate,weft-sim-tests weft-metadata weft-metadata-state
 sim: setup ## run the deterministic simulation with thousands of seeds (SEEDS=…), or replay one (SEED=…)
 	$(if $(SEED),SEED=$(SEED) $(if $(STEPS),STEPS=$(STEPS)),SEEDS=$(SEEDS)) $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-sim-tests --test sim seeds:: -- --nocapture
 	$(if $(SEED),,VERDICT_SEEDS=20000 $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-node --lib one_faulty_device)
+	$(if $(SEED),,POOL_SEEDS=$(SEEDS) $(CARGO) test --locked -p weft-store --lib guests::simulation)
 	$(if $(SEED),,CLEAR_SEEDS=40 $(CARGO) test --locked $(SIM_OPTIMISED) -p weft-node --test node -- clears:: lending:: --include-ignored --nocapture)
 
 chaos: setup fault-tools ## run a cluster of real processes under load, with random faults of networks, processes and disks (needs root; SEED=…, MINUTES=…, KINDS=…)

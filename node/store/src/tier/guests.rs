@@ -116,4 +116,6 @@ impl HostTier {
 }
 
 #[cfg(test)]
+mod simulation;
+#[cfg(test)]
 mod tests;
