@@ -54,7 +54,7 @@ def choose(given: dict[str, Any], settings: dict[str, Any], refusal: Callable[[d
 
     ``refusal`` tells why SGLang would not start with some further arguments.
     """
-    if reason := conflict(given):
+    if reason := conflict(given) or _hash_failure():
         return reason
     tier, storage = for_host_tier(given, settings), for_storage(given, settings)
     obstacle = _obstacle(given, settings)
@@ -89,6 +89,20 @@ def for_storage(given: dict[str, Any], settings: dict[str, Any]) -> dict[str, An
         "hicache_storage_backend": "dynamic",
         "hicache_storage_backend_extra_config": json.dumps(backend | {"weft": settings}),
     }
+
+
+def _hash_failure() -> str:
+    """SGLang 1.0.1 compiles the function that names pages. Where it cannot, it stops if it has a storage backend."""
+    try:
+        from sglang.srt.mem_cache.cpp_utils.native_hash import ensure_native_hash  # noqa: PLC0415 - not in every version
+
+        ensure_native_hash()
+    except ImportError:
+        return ""
+    except RuntimeError as error:
+        needs = "a C++ compiler, ninja, OpenSSL's headers, and a writable ~/.cache or TORCH_EXTENSIONS_DIR"
+        return f"SGLang cannot compile its hash of pages, for which it needs {needs}: {str(error.__cause__ or error)[-300:]!r}"
+    return ""
 
 
 def _obstacle(given: dict[str, Any], settings: dict[str, Any]) -> str:

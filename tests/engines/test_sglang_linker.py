@@ -195,6 +195,14 @@ class Requests(Linked, unittest.TestCase):
                 engine.stop()
 
 
+class Start(Linked, unittest.TestCase):
+    def test_no_request_waits_for_sglang_to_compile_its_hash(self):
+        folder = self.root / "extensions"
+        changes = [partial(sglang_changes.set_environment, TORCH_EXTENSIONS_DIR=str(folder))]
+        self.start(weft=self.weft(), changes=changes).get_server_info()
+        self.assertTrue(list(folder.glob("hicache_hash*/*.so")))
+
+
 class Flag(unittest.TestCase):
     PROGRAM = """
 import sys
@@ -245,6 +253,11 @@ for line in sys.argv[1:]:
             "expected nothing, or a JSON object",
         ):
             self.assertIn(text, "\n".join(line for line in log.splitlines() if "weft" in line and "[--" not in line))
+
+    def test_without_a_compiler_sglang_starts_without_weft(self):
+        lines = {"--weft": "None None", "--weft --enable-hierarchical-cache": "None None"}
+        log = self.chosen(lines, CXX="false", TORCH_EXTENSIONS_DIR=str(self.root / "extensions"))
+        self.assertRegex(log, "weft is off.*cannot compile its hash of pages")
 
     def test_a_model_with_which_sglang_refuses_a_linker_gets_the_storage_backend(self):
         given = {"page_size": None, "pp_size": 1, "nnodes": 1, "kv_cache_dtype": "auto", "device": "cuda"}

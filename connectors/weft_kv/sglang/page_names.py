@@ -9,6 +9,11 @@ from typing import Any
 from sglang.srt.mem_cache import utils
 
 
+def load_hash() -> None:
+    """SGLang compiles its hash function at the first use, which would hold up all requests for ten seconds or more."""
+    utils.get_hash_str([0])
+
+
 def names_of(key: Any, request: Any, page_size: int) -> list[str]:
     """Return the names of the full pages of a ``RadixKey``, under a request's ``extra_key`` and salt."""
     key = key[: len(key) // page_size * page_size]

@@ -53,8 +53,10 @@ class Connection:
         from weft_kv.sglang.detours import Detours
         from weft_kv.sglang.engine import Engine
         from weft_kv.sglang.linker.rank import Rank
+        from weft_kv.sglang.page_names import load_hash
         from weft_kv.sglang.session import Session
 
+        load_hash()
         engine = replace(Engine.of(self._scheduler), window=Tree(self._scheduler.tree_cache).window, repeats=cache.repeats)
         self._config.is_mla_model = cache.repeats > 1
         session = self._session = Session(self._config, settings, cache.pools, engine, ranks, self._observer.weights, Counter())
