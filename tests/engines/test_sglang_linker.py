@@ -30,12 +30,6 @@ class Linked(SglangFixture):
     split: ClassVar[dict] = {}
     """Settings of SGLang."""
 
-    @classmethod
-    def setUpClass(cls):
-        super().setUpClass()
-        # These tests count what a device and its own node hold together.
-        cls.cluster.stop_lending()
-
     def start(self, model: str = "model", **settings) -> SglangProcess:
         return super().start(model, is_linked=True, dtype="float32", **self.split | settings)
 
@@ -49,7 +43,16 @@ class Linked(SglangFixture):
         return [engine.complete_all([text], 4)[0] for text in prompts]
 
 
-class Memory(Linked):
+class Unpooled(Linked):
+    """For tests that count what a device and its own node hold together. The other node lends no memory."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.cluster.stop_lending()
+
+
+class Memory(Unpooled):
     """A node has as much memory as a device."""
 
     memory = "4MiB"

@@ -9,7 +9,7 @@ from processes import await_that
 from sglang_fixture import prompt
 from sglang_process import PAGE, SglangProcess
 from test_sglang import WINDOWS
-from test_sglang_linker import DEVICE, LONG, Linked
+from test_sglang_linker import DEVICE, LONG, Unpooled
 
 ROUNDING = 1e-3
 """Of a logprob."""
@@ -17,7 +17,7 @@ CHATS = 3 * DEVICE // 2 // LONG
 """One and a half times the size of a device."""
 
 
-class Tails(Linked):
+class Tails(Unpooled):
     """The node has about as much memory as a device."""
 
     def talk(self, engine: SglangProcess, prompts: list[list[int]]) -> list[dict]:
