@@ -231,6 +231,8 @@ impl Exchange {
     pub(crate) fn wrote(&mut self, endpoint: &Endpoint, meter: &Meter) {
         if meter.has_server_error {
             self.outcome = Outcome::Broken;
+        } else if meter.has_last_event && self.outcome == Outcome::Cancelled {
+            self.outcome = Outcome::Answered;
         }
         self.judge(endpoint);
         let Some(sent) = &self.sent else { return };

@@ -11,6 +11,7 @@ mod counts;
 mod error_event;
 mod estimate;
 mod filter;
+mod last_event;
 pub(crate) mod request;
 
 use std::ops::Range;
@@ -41,6 +42,8 @@ pub(crate) struct Meter {
     pub(crate) id: Option<ResponseKey>,
     /// An event of the stream has said that the engine has failed.
     pub(crate) has_server_error: bool,
+    /// An event of the stream has said that no other follows.
+    pub(crate) has_last_event: bool,
 }
 
 impl Meter {
@@ -79,6 +82,7 @@ impl Meter {
             if let Some(estimate) = &mut self.estimate {
                 estimate.read(before, value);
                 self.has_server_error |= error_event::is_server_error(before, value);
+                self.has_last_event |= last_event::is_last(before, value);
             }
         }
         let tokens = self.estimated_tokens().saturating_sub(earlier_tokens);

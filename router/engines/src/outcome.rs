@@ -21,7 +21,7 @@ pub enum Outcome {
     Failed,
     /// The answer broke off in the middle: the engine failed, or the router had to stop.
     Broken,
-    /// The client disconnected.
+    /// The client disconnected before the answer's end.
     Cancelled,
 }
 

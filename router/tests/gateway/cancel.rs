@@ -35,6 +35,22 @@ async fn a_client_that_leaves_during_decode_cancels_its_request() {
 }
 
 #[tokio::test]
+async fn a_client_that_leaves_at_the_last_event_was_answered() {
+    let mut engine = Engine::start().await;
+    let cluster = Cluster::of(&[&engine], |_| {}).await;
+    let answering = cluster.posting(CHAT, &chat("hello", true));
+    let stream = engine.asked().await.stream("text/event-stream");
+    stream.send("data: {}\n\n").await;
+    let mut answer = answering.await.unwrap();
+    chunk(&mut answer).await;
+    stream.send("data: [DONE]\n\n").await;
+    chunk(&mut answer).await;
+    drop(answer);
+    stream.gone().await;
+    cluster.metric("weft_router_requests_total{outcome=\"answered\"} 1").await;
+}
+
+#[tokio::test]
 async fn a_client_that_reads_nothing_is_disconnected() {
     let mut engine = Engine::start().await;
     let cluster =
