@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
+use rustix::thread::disable_transparent_huge_pages;
 use serde::Serialize;
 use tokio::time::{Instant, interval};
 
@@ -83,6 +84,8 @@ impl Soak {
     /// # Errors
     /// The soak could not be completed. Checks that failed are in the report instead.
     pub async fn run(&self, progress: impl Fn(&str)) -> Result<Soaked> {
+        // The kernel fills up a heap's huge pages at times of its own, which looks like a leak. Children inherit this.
+        disable_transparent_huge_pages(true).context("could not turn off transparent huge pages")?;
         let mut world = World::start(&self.weft, &self.model, &self.state, self.seed).await?;
         let group = Group::of(world.plan())?;
         let balancer = Balancer::start(world.plan().routers()).await?;
