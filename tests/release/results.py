@@ -35,9 +35,12 @@ def judge(status: int, output: str) -> tuple[Verdict, str]:
 class Results:
     def __init__(self, folder: Path):
         self._file = folder / "results.json"
+        self.by_name = self._read()
+
+    def _read(self) -> dict[str, Result]:
         try:
             stored = json.loads(self._file.read_text()) if self._file.exists() else {}
-            self.by_name = {name: Result(Verdict(verdict), *others) for name, (verdict, *others) in stored.items()}
+            return {name: Result(Verdict(verdict), *others) for name, (verdict, *others) in stored.items()}
         except (ValueError, TypeError, AttributeError) as error:
             raise SystemExit(f"{self._file} is damaged ({error}): delete it to run all checks again") from None
 
@@ -45,7 +48,8 @@ class Results:
         return name in self.by_name and self.by_name[name][:2] == (Verdict.PASSED, commit)
 
     def add(self, name: str, result: Result) -> None:
-        self.by_name[name] = result
+        # Another run may have added results meanwhile: `soak` leaves room for a second one.
+        self.by_name = self._read() | {name: result}
         written = self._file.with_suffix(".next")
         written.write_text(json.dumps(self.by_name, indent=1))
         written.replace(self._file)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from checks import CHECKS, NOT_CHECKS
-from results import Verdict, judge
+from results import Result, Results, Verdict, judge
 
 HERE = Path(__file__).resolve().parent
 PROGRAM = """
@@ -93,6 +93,13 @@ def test_an_interruption_ends_the_running_check_and_keeps_the_results(checkout):
     assert not state.exists() or not state.read_bytes()
     pipe.unlink()
     assert (checkout.check()[1]["slow"], checkout.ran().count("good")) == ("passed", 1)
+
+
+def test_runs_side_by_side_keep_each_others_results(tmp_path):
+    runs = {name: Results(tmp_path) for name in ("soak", "whole")}
+    for name, results in runs.items():
+        results.add(name, Result(Verdict.PASSED, "0", 1, ""))
+    assert set(Results(tmp_path).by_name) == {"soak", "whole"}
 
 
 def test_unknown_names_and_uncommitted_changes_are_refused(checkout):
