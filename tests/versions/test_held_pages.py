@@ -1,6 +1,7 @@
 """Exact values for what tests/twins finds by chance, or allows within bounds."""
 
 import signal
+import threading
 import time
 import unittest
 from unittest import mock
@@ -43,6 +44,21 @@ class HeldPages(Fixture):
         self.assertEqual(generate(engine, [[*PROMPT[:LOADED], at] for at in range(32)]), LOADED // BLOCK + 32)
         self.assertEqual(engine.worker.connector.kv_connector.counts["loaded"], LOADED // BLOCK)
         self.assertEqual(self.node.metric(HITS), LOADED)
+
+    def test_a_request_waits_for_a_load_whose_first_block_the_device_has_got_meanwhile(self):
+        engine = self.stored()
+        may_copy, load = threading.Event(), DeviceCopies.load
+        self.addCleanup(may_copy.set)
+        self.enterContext(mock.patch.object(DeviceCopies, "load", lambda *args: may_copy.wait() and load(*args)))
+        engine.add(PROMPT)
+        await_that("it is being loaded", lambda: engine.step() or engine.core.scheduler.kv_holding_waiting)
+        # This prompt is too short to load a block, so it is computed.
+        engine.add(PROMPT[:64])
+        engine.add(PROMPT)
+        generate(engine, [PROMPT[:1]], 100)
+        may_copy.set()
+        engine.finish()
+        self.assertEqual(engine.worker.connector.kv_connector.counts["loaded"], LOADED // BLOCK)
 
     def test_chats_with_windows_share_the_pages_of_their_system_prompt(self):
         chats = [PROMPT[:LOADED] + [at] * 129 for at in range(8)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Self
 
@@ -50,8 +51,8 @@ class LoadOrder:
     transfers: list[Transfer]
     owner: bytes = b""
     """Tag of the tenant whose quota covers the blocks that have to be fetched (``BlockHasher.owner``)."""
-    shared_block: tuple[int, bytes] = (0, b"")
-    """Position and hash of the first block by which another prompt gains from this load."""
+    shared_blocks: tuple[int, Sequence[bytes]] = (0, ())
+    """Position of the first block by which another prompt gains from this load, and the hashes from there on."""
     number: int = 0
 
 

@@ -37,8 +37,13 @@ class Loads:
     def brings(self, prefix: Prefix, blocks: range) -> bool:
         """Whether the load of another request is about to put one of these blocks into the device's prefix cache."""
         hashes = prefix.hashed(blocks.stop)
-        coming = (order.shared_block for request, order in self._held.loads.items() if is_loading(request))
-        return self._cache.caches_prefixes and any(at in blocks and hashes[at] == block for at, block in coming)
+        for request, order in self._held.loads.items() if self._cache.caches_prefixes else ():
+            first, coming = order.shared_blocks
+            # The device may have got the first ones since the load began, such as from a request that verifies them.
+            at = max(first, blocks.start)
+            if is_loading(request) and at < min(first + len(coming), blocks.stop) and hashes[at] == coming[at - first]:
+                return True
+        return False
 
     def order(self, prefix: Prefix, found: PromptLookup, tokens: range, failed: Callable[[], None]) -> Counter[str]:
         """Load these tokens into the pages that the engine has just allocated. Returns how many come from each tier."""
@@ -79,5 +84,5 @@ class Loads:
             shared = end_block - 1
         if not self._plan.is_divisible:
             keep_tail(request, tokens.stop)
-        self._held.load(request, LoadOrder(transfers, prefix.owner, (shared, paged.hashes[shared])), ended)
+        self._held.load(request, LoadOrder(transfers, prefix.owner, (shared, paged.hashes[shared:])), ended)
         return by_tier(tokens.stop)
