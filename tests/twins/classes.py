@@ -198,6 +198,10 @@ class ClassesTwin:
         for rank in self.engine.workers:
             rank.weights = weights
 
+    def unload_adapters(self) -> None:
+        for rank in self.engine.workers:
+            rank.adapters.clear()
+
     def take_costs(self) -> Counter[str]:
         STREAM.synchronize()
         return self._meter.take()

@@ -40,7 +40,7 @@ class Record:
 
 
 class Player:
-    """`engine` has `add`, `step`, `abort`, `load_weights` and `take_costs`, and as `api` the calls of vLLM's `LLM`."""
+    """`engine` has `add`, `step`, `abort`, `load_weights`, `take_costs`, perhaps `unload_adapters`, and as `api` vLLM's `LLM`."""
 
     def __init__(self, engine, faults=None) -> None:
         self._engine, self._faults = engine, faults
@@ -91,6 +91,9 @@ class Player:
     def reset(self) -> None:
         # It is refused while a request runs, and one engine may be a step ahead of the other.
         self._call("reset_prefix_cache", is_racy=bool(self._round))
+
+    def unload_adapters(self) -> None:
+        self._engine.unload_adapters()
 
     def preempt(self) -> None:
         self._call("reset_prefix_cache", reset_running_requests=True)

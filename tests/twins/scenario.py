@@ -50,9 +50,9 @@ class Scenario:
         self._faults = node_faults if seed % 2 else ()
         self.rounds = [self._round() for _ in range(rounds)]
         for before, each in pairwise(self.rounds):
-            # An interruption finds the engines at different points, and so leaves different prompts on their devices.
+            # An interruption finds the engines at different points, and so leaves them different prompts and adapters.
             if each.is_calm and not before.is_calm:
-                each.actions.insert(0, Action("reset"))
+                each.actions[:0] = [Action("reset"), *[Action("unload_adapters")] * bool(adapters)]
         if chance.random() < hook_faults:
             actions = chance.choice(self.rounds[rounds // 2 :]).actions
             actions.insert(chance.randrange(len(actions)), Action("fault", ("break_hook", chance.random())))

@@ -64,5 +64,9 @@ class WholeTwin:
         with torch.inference_mode():
             self._embeddings.copy_(self._first_weights.roll(weights, 0))
 
+    def unload_adapters(self) -> None:
+        for number in self.api.llm_engine.list_loras():
+            self.api.llm_engine.remove_lora(number)
+
     def take_costs(self) -> Counter[str]:
         return self._meter.take()
