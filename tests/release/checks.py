@@ -73,7 +73,7 @@ CHECKS = [
     target("peers", 20, X86),
     target("rivals", 90, NAMESPACES),
     Check("rivals-sglang", "make rivals ENGINE=sglang", 30, (NAMESPACES,)),
-    target("soak", 120, ROOT),
+    target("soak", 126, ROOT),
 ]
 
 NOT_CHECKS = {

@@ -7,6 +7,7 @@
 
 pub mod flat;
 pub mod picture;
+mod warm_up;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,6 +22,7 @@ use serde::Serialize;
 use tokio::time::{Instant, interval};
 
 use self::flat::{Growth, Sample};
+use self::warm_up::warm_up;
 use crate::balancer::Balancer;
 use crate::group::Group;
 use crate::http;
@@ -84,11 +86,14 @@ impl Soak {
     /// # Errors
     /// The soak could not be completed. Checks that failed are in the report instead.
     pub async fn run(&self, progress: impl Fn(&str)) -> Result<Soaked> {
-        // The kernel fills up a heap's huge pages at times of its own, which looks like a leak. Children inherit this.
+        // Huge pages may double a heap's resident memory, which would hide a slow growth. Children inherit this.
         disable_transparent_huge_pages(true).context("could not turn off transparent huge pages")?;
         let mut world = World::start(&self.weft, &self.model, &self.state, self.seed).await?;
         let group = Group::of(world.plan())?;
-        let balancer = Balancer::start(world.plan().routers()).await?;
+        let routers = world.plan().routers();
+        progress("filling the records of the router that is measured, for five minutes");
+        warm_up(&self.weft, *routers.last().context("there is no router")?).await?;
+        let balancer = Balancer::start(routers).await?;
         let mut load = Load::start(&self.weft, &balancer.url(), (self.span, RATE), self.seed, &self.state)?;
         let begun = load.begun().await?;
         let start = Instant::now() - Duration::from_secs_f64((unix_now() - begun).max(0.0));
