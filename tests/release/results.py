@@ -48,7 +48,7 @@ class Results:
         return name in self.by_name and self.by_name[name][:2] == (Verdict.PASSED, commit)
 
     def add(self, name: str, result: Result) -> None:
-        # Another run may have added results meanwhile: `soak` leaves room for a second one.
+        # Another run may have added results meanwhile.
         self.by_name = self._read() | {name: result}
         written = self._file.with_suffix(".next")
         written.write_text(json.dumps(self.by_name, indent=1))
