@@ -254,6 +254,8 @@ class Verification(Models, unittest.TestCase):
         for faults, hit in (([], HIT), ([partial(sglang_changes.damage, -2.0)], 0)):
             changes = [partial(sglang_changes.set_environment, SGLANG_NOVELTY=str(hit + 1)), *faults]
             engine = self.start(weft=self.weft(model="declared", harmless={"env.SGLANG_NOVELTY": None}), changes=changes)
+            # If the first request came before the engine has attached, the engine would store the prompt, and never borrow it.
+            self.await_cache(engine)
             checked = self.verifications() + self.verifications("mismatch")
             has_checked = lambda checked=checked: self.verifications() + self.verifications("mismatch") > checked  # noqa: E731
             await_that("it has checked", lambda engine=engine, done=has_checked: self.ask(engine, text) and done())
