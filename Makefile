@@ -473,11 +473,14 @@ engine-tools:
 	@python3 -c 'import ensurepip' 2>/dev/null || $(call install,python3-venv)
 	@# vLLM's kernels for CPUs link it.
 	@PATH=$$PATH:/sbin ldconfig -p | grep -q libnuma || $(call install,libnuma1)
+	@# On a CPU, vLLM compiles code for its first request. SGLang compiles its hash function when it starts.
+	@command -v g++ >/dev/null || $(call install,g++)
+	@[ -e "$$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" ] || $(call install,python3-dev)
 
 # Gets the engines for a CPU, and the classes of other versions of vLLM.
 versions-tools: engine-tools
-	@# SGLang compiles its hash function when it starts.
-	@command -v g++ >/dev/null && [ -e /usr/include/openssl/sha.h ] || $(call install,g++ libssl-dev)
+	@# SGLang's hash function includes it.
+	@[ -e /usr/include/openssl/sha.h ] || $(call install,libssl-dev)
 	@tests/engines/install.sh $(ENGINES)/venv && $(ENGINES)/venv/bin/python tests/versions/wheels.py $(VERSIONS) $(VLLM) || { \
 		echo "The engines, or vLLM's classes, are missing. They take Python with venv (apt-get install python3-venv), and packages from PyPI."; \
 		exit 1; }

@@ -100,7 +100,7 @@ def _hash_failure() -> str:
     except ImportError:
         return ""
     except RuntimeError as error:
-        needs = "a C++ compiler, ninja, OpenSSL's headers, and a writable ~/.cache or TORCH_EXTENSIONS_DIR"
+        needs = "a C++ compiler, ninja, the headers of Python and OpenSSL, and a writable ~/.cache or TORCH_EXTENSIONS_DIR"
         return f"SGLang cannot compile its hash of pages, for which it needs {needs}: {str(error.__cause__ or error)[-300:]!r}"
     return ""
 
