@@ -72,8 +72,13 @@ def inside(root: pathlib.Path, *options: str) -> Inside:
     return lambda *command: subprocess.Popen([*sandbox, *command], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
+def unpack(archive: bytes, folder: pathlib.Path) -> None:
+    folder.mkdir(exist_ok=True)
+    subprocess.run(["tar", "--extract", "--gzip", "--file", "-", "--directory", folder], input=archive, check=True)
+
+
 def of_tarball(packages: pathlib.Path, root: pathlib.Path) -> Inside:
-    tarfile.open(next(packages.glob("weft-*-linux-*.tar.gz"))).extractall(root / "opt", filter="data")
+    unpack(next(packages.glob("weft-*-linux-*.tar.gz")).read_bytes(), root / "opt")
     return inside(root, "--setenv", "PATH", f"/opt/{next((root / 'opt').iterdir()).name}/bin")
 
 
@@ -103,7 +108,7 @@ def of_image(packages: pathlib.Path, root: pathlib.Path) -> Inside:
     archive = tarfile.open(next(packages.glob("weft-image-*.tar")))
     (image,) = json.load(archive.extractfile("manifest.json"))
     for layer in image["Layers"]:
-        tarfile.open(fileobj=archive.extractfile(layer), mode="r|gz").extractall(root, filter="fully_trusted")
+        unpack(archive.extractfile(layer).read(), root)
     config = json.load(archive.extractfile(image["Config"]))["config"]
     assert config["User"] == f"{NOBODY}:{NOBODY}" and config["WorkingDir"] == "/home/nonroot", config
     return inside(root, *(word for variable in config["Env"] for word in ("--setenv", *variable.split("=", 1))))

@@ -56,7 +56,7 @@ def test_the_checksums_are_right_wherever_the_files_lie(packages):
 
 
 def test_the_tarball_has_programs_and_manual(packages, tmp_path):
-    tarfile.open(the(packages, "weft-*-linux-*.tar.gz")).extractall(tmp_path, filter="data")
+    output("tar", "--extract", "--file", the(packages, "weft-*-linux-*.tar.gz"), "--directory", tmp_path)
     (folder,) = tmp_path.iterdir()
     assert is_weft(folder / "bin")
     # The units' manual tells people to copy them from here.
@@ -92,9 +92,10 @@ def test_the_image_runs_weft_as_nobody(packages, tmp_path):
     index = json.load(image.extractfile("index.json"))
     manifest = json.loads(blob(index["manifests"][0]))
     config = json.loads(blob(manifest["config"]))["config"]
+    (tmp_path / "root").mkdir()
     for layer in manifest["layers"]:
         (tmp_path / "layer").write_bytes(blob(layer))
-        tarfile.open(tmp_path / "layer").extractall(tmp_path / "root", filter=lambda entry, _: entry)
+        output("tar", "--extract", "--file", tmp_path / "layer", "--directory", tmp_path / "root")
     assert config["User"] == "65532:65532" and config["Entrypoint"] == ["/usr/bin/weft"]
     assert is_weft(tmp_path / "root/usr/bin")
 
