@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::{EntryPayload, ServerState};
-use rand::Rng;
+use rand::RngExt;
 use weft_metadata_state::{Applied, Directory};
 use weft_transport::Fabric;
 use weft_types::LogTime;
@@ -165,7 +165,7 @@ impl Disk {
 
     /// The disk after a power cut: all synced data, and a random part of the rest.
     #[must_use]
-    pub fn after_crash(&self, random: &mut impl Rng) -> Self {
+    pub fn after_crash(&self, random: &mut impl RngExt) -> Self {
         Self(Arc::new(self.0.after_crash(random)))
     }
 }

@@ -187,7 +187,7 @@ impl Attachment {
             let requests = self.engine.serve(shared, &mut frames, &answers);
             tokio::select! {
                 end = requests => end,
-                never = self.engine.identity.answer(shared, &answers) => match never {},
+                never = self.engine.identity.answer(shared, &answers) => never,
                 reason = refused(&mut self.verdict) => Err(SessionError::Verdict(reason)),
                 () = announce(shared, &answers) => Err(SessionError::Stopped),
                 () = self.engine.arena().given_up() => Err(SessionError::ArenaGivenUp),

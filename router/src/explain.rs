@@ -63,7 +63,7 @@ pub(crate) struct Record {
     pub(crate) there: Arc<[Number]>,
     /// Those of `there` whose node was gone.
     pub(crate) without_node: Vec<Number>,
-    pub(crate) attempts: SmallVec<[Attempt; 1]>,
+    pub(crate) attempts: SmallVec<Attempt, 1>,
     /// Time from `at` to the first byte of a streamed answer.
     pub(crate) ttft: Option<Duration>,
     pub(crate) usage: Option<Usage>,
@@ -106,7 +106,7 @@ pub(crate) struct Attempt {
     /// The endpoints that were not picked, the cheapest first.
     pub(crate) others: Vec<Considered>,
     /// What else is known of each: of the picked one first, then of `others`.
-    pub(crate) caches: SmallVec<[Caches; 8]>,
+    pub(crate) caches: SmallVec<Caches, 8>,
     /// Number of endpoints that were not picked and are not in `others`.
     pub(crate) left_out: usize,
     pub(crate) context: ScoringContext,
@@ -251,7 +251,7 @@ impl Explain {
     pub(crate) fn keep(&self, mut record: Record) -> Entry {
         // The old records are freed only after the lock is released.
         let mut bytes = record.bytes();
-        let mut old = SmallVec::<[_; 1]>::new();
+        let mut old = SmallVec::<_, 1>::new();
         let mut ring = self.0.lock();
         // The model and its endpoints rarely change, and there may be thousands of these.
         let last = ring.records.back().and_then(|(last, _)| last.try_lock());
@@ -359,7 +359,7 @@ pub(crate) mod tests {
             picked: considered(endpoint, overlap, reused),
             number: if endpoint == "gone" { 2 } else { 1 },
             others: Vec::new(),
-            caches: SmallVec::from_elem(Caches::default(), 2),
+            caches: vec![Caches::default(); 2].into(),
             left_out: 0,
             context: ScoringContext::default(),
             took: Duration::ZERO,

@@ -19,7 +19,6 @@ use http::header::{AUTHORIZATION, HeaderValue};
 use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, Response};
 use tokio::fs;
-use tokio_rustls::rustls::crypto::ring;
 use weft_tokens::FILES;
 
 /// Folder with an empty file for each one that a repository is known not to have.
@@ -212,7 +211,7 @@ impl Hub {
 
     fn client(&self, redirects: Policy) -> reqwest::Result<Client> {
         // reqwest uses the cryptography provider of the process. If one is installed already, it is the same.
-        drop(ring::default_provider().install_default());
+        drop(weft_service::tls::provider().install_default());
         let authorization = self.authorization.iter().map(|value| (AUTHORIZATION, value.clone()));
         Client::builder()
             .default_headers(authorization.collect())

@@ -20,6 +20,7 @@ pub mod run;
 pub mod shutdown;
 pub mod telemetry;
 pub mod testing;
+pub mod tls;
 
 use std::pin::Pin;
 

@@ -18,6 +18,7 @@ use crate::trust::Verifier;
 
 /// ring with AES-128-GCM first: on processors with AES instructions it costs 10 to 15 % less than AES-256-GCM, which is
 /// rustls' own first choice, and less than half of ChaCha20.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but encrypts blocks faster (docs/adr/0019)")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![

@@ -4,7 +4,7 @@
 //! chat sends exactly the tokens that were cached.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use weft_tokens::{ModelFiles, StableTokens};
 
 /// Natural length of answers in tokens, if `max_tokens` is not set.

@@ -1,7 +1,7 @@
 //! Random fleets with random traffic. A rule that is good on a fixed grid may have been fitted to it.
 
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use weft_engine_model::{Gpu, Model};
 

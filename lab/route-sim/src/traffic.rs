@@ -3,7 +3,7 @@
 //!
 //! The load is relative to what a fleet can serve in theory, so that fleets with other models and GPUs are equally busy.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{Engine, Setup, Turn, Workload};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::try_join_all;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep_until};
 use weft_command::fault::Fault;
@@ -114,7 +114,7 @@ impl Counters {
     }
 
     /// Draws lengths with this mean, spread as in the histogram if there is one.
-    fn lengths(&self, names: [&str; 2], mean: f64, dice: &mut impl Rng) -> Vec<f64> {
+    fn lengths(&self, names: [&str; 2], mean: f64, dice: &mut impl RngExt) -> Vec<f64> {
         let in_name = |name: &str| {
             let from = (name.to_owned(), 0);
             let buckets = self.buckets.range(from..).take_while(move |((other, _), _)| other == name);

@@ -1,6 +1,6 @@
 //! Draws from a measured distribution, given by its quantiles.
 
-use rand::Rng;
+use rand::RngExt;
 
 /// Levels of the quantiles in a [`Quantiles`].
 pub(crate) const LEVELS: [f64; 10] = [0.0, 0.05, 0.10, 0.25, 0.50, 0.75, 0.90, 0.95, 0.99, 1.0];
@@ -22,7 +22,7 @@ impl Quantiles {
     }
 
     /// A random value of the distribution.
-    pub(crate) fn draw(&self, dice: &mut impl Rng) -> f64 {
+    pub(crate) fn draw(&self, dice: &mut impl RngExt) -> f64 {
         self.at(dice.random_range(0.0..1.0))
     }
 }

@@ -17,7 +17,6 @@
 mod saved;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -325,7 +324,7 @@ impl Session<'_> {
         }
     }
 
-    async fn follow(&mut self, client: &MetadataClient, member: SocketAddr) -> Result<Infallible, WatchEnd> {
+    async fn follow(&mut self, client: &MetadataClient, member: SocketAddr) -> Result<!, WatchEnd> {
         let holders = self.view.selection.as_ref().map(|selection| selection.chosen().clone()).unwrap_or_default();
         let filter = self.shared.models.clone().map(|models| WatchFilter { models, holders });
         let request = WatchRequest { resume: self.resume, scope: self.shared.scope, filter };

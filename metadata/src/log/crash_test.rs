@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use self::model::{Model, Step, perform};

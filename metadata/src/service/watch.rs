@@ -116,7 +116,7 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    async fn run(&mut self, request: WatchRequest) -> Result<std::convert::Infallible, End> {
+    async fn run(&mut self, request: WatchRequest) -> Result<!, End> {
         let resumed = match request.resume {
             Some(index) => self.resume(index, request.filter.as_ref()).await?,
             None => false,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{SECTOR_BYTES, Volume, VolumeFile};
 
@@ -92,7 +92,7 @@ impl CrashVolume {
     }
 
     /// The volume as found after a power cut.
-    pub(crate) fn after_crash(&self, random: &mut impl Rng) -> Self {
+    pub(crate) fn after_crash(&self, random: &mut impl RngExt) -> Self {
         let names = self.names.lock();
         let mut found = names.durable.clone();
         // A journaling file system keeps a prefix of the pending changes; others may keep any subset.
@@ -152,7 +152,7 @@ impl Power {
 }
 
 impl CrashFile {
-    fn after_crash(&self, random: &mut impl Rng, power: Arc<Power>) -> Arc<Self> {
+    fn after_crash(&self, random: &mut impl RngExt, power: Arc<Power>) -> Arc<Self> {
         let content = self.content.lock();
         let mut found = content.durable.clone();
         for sector in &content.dirty {

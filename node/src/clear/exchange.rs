@@ -163,7 +163,7 @@ impl Exchange {
         let request = &ListClearsRequest(self.log.with_numbers(ClearNumbers::digest));
         // The exchange of notices keeps that list current.
         let listed = others.list(Duration::MAX).await;
-        let asked: Vec<_> = listed.choose_multiple(&mut rand::rng(), nodes).cloned().collect();
+        let asked: Vec<_> = listed.sample(&mut rand::rng(), nodes).cloned().collect();
         let responses =
             join_all(asked.iter().map(|node| others.call::<ListClears>(node, request, NUMBERS_WITHIN))).await;
         asked.into_iter().zip(responses).filter_map(|(node, response)| Some((node, response.ok()?.0))).collect()

@@ -196,7 +196,7 @@ fn keep_newest<T: Ord>(set: &mut BTreeSet<T>, size_max: usize, size_of: impl Fn(
 mod tests {
     use rand::rngs::StdRng;
     use rand::seq::SliceRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -162,7 +162,7 @@ impl ObjectConfig {
         let (scheme, path) = ObjectStoreScheme::parse(&url).map_err(|error| wrong(error.to_string()))?;
         // The client uses the process's default crypto provider. If one is installed already, it is the same one, so
         // the error is ignored.
-        drop(tokio_rustls::rustls::crypto::ring::default_provider().install_default());
+        drop(weft_service::tls::provider().install_default());
         let retries = RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_WITHIN, ..RetryConfig::default() };
         let client = |source| ObjectFault::Client { url: self.url.clone(), source };
         let name = url.host_str().unwrap_or_default().to_owned();

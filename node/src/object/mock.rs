@@ -24,7 +24,7 @@ pub(super) struct Mock {
 /// Installs the crypto provider that clients need, as opening a bucket does.
 pub(super) fn install_crypto() {
     // Another test may have done so.
-    drop(tokio_rustls::rustls::crypto::ring::default_provider().install_default());
+    drop(weft_service::tls::provider().install_default());
 }
 
 impl Mock {

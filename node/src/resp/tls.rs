@@ -11,7 +11,6 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::{Error, ServerConfig};
 use tokio_rustls::server::TlsStream;
 use weft_service::certs::has_expired;
@@ -75,7 +74,7 @@ fn load(files: &RespTls) -> Result<Shown, RespFault> {
         return Err(unfit(&files.cert, &"it contains no certificate: expected PEM"));
     };
     let key = PrivateKeyDer::from_pem_slice(&read(&files.key)?).map_err(|error| unfit(&files.key, &error))?;
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(weft_service::tls::provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
         .map_err(|error| match error {

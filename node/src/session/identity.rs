@@ -1,6 +1,5 @@
 //! The identity of an attached engine, and the revision that it is listed with as a result.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Once, OnceLock};
 
 use tokio::sync::{mpsc, watch};
@@ -66,7 +65,7 @@ impl SessionIdentity {
 
     /// Answers the last identity whenever it changes, and sends the verdicts. Runs beside the other requests, which do
     /// not wait for it.
-    pub(super) async fn answer(&self, shared: &Shared, answers: &mpsc::Sender<Frame>) -> Infallible {
+    pub(super) async fn answer(&self, shared: &Shared, answers: &mpsc::Sender<Frame>) -> ! {
         let mut last = self.last.subscribe();
         let mut verdicts = SessionVerdicts::new(shared, self.session, answers);
         let mut _decision = None;
@@ -99,7 +98,7 @@ impl SessionIdentity {
             // Never fails: `self` has the sender.
             tokio::select! {
                 _ = last.changed() => {}
-                never = verdicts.follow(start) => match never {},
+                never = verdicts.follow(start) => never,
             }
         }
     }

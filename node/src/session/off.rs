@@ -1,7 +1,6 @@
 //! An engine whose connector has turned itself off: operators see it, and the reason, as long as its process lives. If
 //! it says what it serves, it is registered with a contract that has no parts, for which routers expect no blocks.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,16 +52,16 @@ async fn serve(
     tokio::select! {
         // The engine sends nothing more.
         _ = stream.read_u8() => Ok(()),
-        never = register(shared, session, endpoint, serving) => match never {},
+        never = register(shared, session, endpoint, serving) => never,
     }
 }
 
 /// Keeps the engine registered, if there is a cluster.
-async fn register(shared: &Shared, session: u64, endpoint: &EndpointId, serving: Serving) -> Infallible {
+async fn register(shared: &Shared, session: u64, endpoint: &EndpointId, serving: Serving) -> ! {
     let Serving { incarnation, url, models: mut aliases } = serving;
     aliases.truncate(MODELS_MAX);
     let Some(reporter) = shared.reporter.as_ref().filter(|_| !url.is_empty() && !aliases.is_empty()) else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await
     };
     let contracts = vec![Contract::off(aliases)];
     let key = watch::channel(contracts[0].model_key.clone()).1;

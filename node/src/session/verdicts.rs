@@ -1,6 +1,5 @@
 //! Keeps an engine informed of the verdicts about blocks, and about itself.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
@@ -38,7 +37,7 @@ impl<'a> SessionVerdicts<'a> {
     }
 
     /// Sends them whenever they change.
-    pub(super) async fn follow(&mut self, engine: Option<&Arc<EngineStart>>) -> Infallible {
+    pub(super) async fn follow(&mut self, engine: Option<&Arc<EngineStart>>) -> ! {
         while engine.is_some() && self.judgement.changed().await.is_ok() {
             self.update(engine).await;
         }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use weft_node::{
     ClearForGood, ClearForGoodRequest, ClearRequest, Config, DiskConfig, Holds, HoldsRequest, Node, Presence,
 };

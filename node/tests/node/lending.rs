@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use weft_node::{
     ClearForGood, ClearForGoodRequest, ClearRequest, Config, Holds, HoldsRequest, Lodge, LodgeRequest, Node, Presence,
 };

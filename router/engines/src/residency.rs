@@ -144,7 +144,7 @@ impl Holdings {
     /// link, and as they are random, no node serves all requests.
     pub fn with_others(&self, node: &NodeId, tokens: u32) -> Vec<NodeId> {
         let others = self.nodes.iter().filter(|(other, has)| *has >= tokens && other != node).map(|(other, _)| other);
-        let some = others.choose_multiple(&mut rand::rng(), PrefetchRequest::PEERS_MAX - 1);
+        let some = others.sample(&mut rand::rng(), PrefetchRequest::PEERS_MAX - 1);
         std::iter::once(node).chain(some).cloned().collect()
     }
 

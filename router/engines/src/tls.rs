@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use serde::Deserialize;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::{ServerConfig, WantsServerCert, WebPkiClientVerifier};
@@ -303,7 +303,7 @@ const HTTP_2: &[u8] = b"h2";
 const HANDSHAKE: u8 = 0x16;
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    Arc::new(weft_service::tls::provider())
 }
 
 /// The CAs in a file, of which there is at least one.

@@ -464,7 +464,7 @@ fn strip(headers: &mut HeaderMap, ours: impl Fn(&HeaderName) -> bool) {
         .collect();
     // Most messages have few headers: it is cheaper to check each of them than to look up each of these names.
     let goes = |&name: &&HeaderName| HOP.contains(name) || ours(name) || named.contains(name);
-    let found: SmallVec<[HeaderName; 4]> = headers.keys().filter(goes).cloned().collect();
+    let found: SmallVec<HeaderName, 4> = headers.keys().filter(goes).cloned().collect();
     for name in found {
         headers.remove(name);
     }

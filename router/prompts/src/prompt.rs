@@ -251,7 +251,7 @@ impl Prompt {
         let now = Instant::now();
         let class =
             |one: &Endpoint| (one.prefill_role, if except(one) { Eligibility::Barred } else { one.eligibility(now) });
-        let classes: SmallVec<[_; 8]> = model.served.iter().map(|served| class(&served.endpoint)).collect();
+        let classes: SmallVec<_, 8> = model.served.iter().map(|served| class(&served.endpoint)).collect();
         let cutoff = Cutoff::of(classes.iter().copied());
         let candidate = |((served, held), (role, eligibility)): ((&Served, &Option<u32>), _)| {
             let held = held.unwrap_or(0);

@@ -13,7 +13,6 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -79,7 +78,7 @@ impl Authority {
 
     /// Configuration of a server. `clients`: the CA that must have issued its clients' certificates.
     pub(crate) fn server(&self, clients: Option<&Self>) -> ServerConfig {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(weft_service::tls::provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
         let builder = builder.with_safe_default_protocol_versions().unwrap();
         let builder = match clients {
@@ -93,7 +92,7 @@ impl Authority {
 
     /// Configuration of a client that trusts certificates of `servers`, and shows the certificate of `us`.
     pub(crate) fn client(servers: &Self, us: Option<&Self>) -> ClientConfig {
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(weft_service::tls::provider()));
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(servers.roots());
         match us {
             None => builder.with_no_client_auth(),
@@ -137,14 +136,14 @@ impl ServerCertVerifier for Careless {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ring::default_provider().signature_verification_algorithms.supported_schemes()
+        weft_service::tls::provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
 /// An Envoy whose configuration enables TLS without any further settings: up to version 1.2, without ALPN or
 /// verification.
 pub(crate) fn envoy() -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(weft_service::tls::provider()));
     let builder = builder.with_protocol_versions(&[&TLS12]).unwrap();
     builder.dangerous().with_custom_certificate_verifier(Arc::new(Careless)).with_no_client_auth()
 }

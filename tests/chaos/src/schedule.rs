@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::fault::{Fault, Kind, Way};
@@ -144,15 +144,14 @@ fn fault(kind: Kind, dice: &mut ChaCha8Rng) -> Fault {
             if dice.random_bool(0.4) {
                 return Fault::Cut { at: Place::members().collect(), from: Place::Host, way };
             }
-            let pair = Place::fabric().choose_multiple(dice, 2);
+            let pair = Place::fabric().sample(dice, 2);
             Fault::Cut { at: vec![pair[0]], from: pair[1], way }
         }
         Kind::Aside | Kind::AsideOneWay => {
             // Include at most one member, so that the others are a majority.
             let member = Place::members().choose(dice).filter(|_| dice.random_bool(0.7));
             let nodes = dice.random_range(usize::from(member.is_none())..=2);
-            let mut places: Vec<Place> =
-                member.into_iter().chain(Place::nodes().choose_multiple(dice, nodes)).collect();
+            let mut places: Vec<Place> = member.into_iter().chain(Place::nodes().sample(dice, nodes)).collect();
             places.sort_unstable();
             Fault::Aside { places, way: if kind == Kind::Aside { Way::Both } else { one_way } }
         }
@@ -164,7 +163,7 @@ fn fault(kind: Kind, dice: &mut ChaCha8Rng) -> Fault {
         Kind::KillEngine => Fault::Kill { at: Place::engines().choose(dice).expect("there are some") },
         Kind::Freeze => Fault::Freeze { places: vec![daemon(dice)] },
         Kind::QuorumFrozen => {
-            let mut places = Place::members().choose_multiple(dice, 2);
+            let mut places = Place::members().sample(dice, 2);
             places.sort_unstable();
             Fault::Freeze { places }
         }

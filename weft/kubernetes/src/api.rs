@@ -96,7 +96,7 @@ impl ApiServer {
         let roots = Certificate::from_pem_bundle(self.read("ca.crt")?.as_bytes());
         let roots = roots.context("ca.crt of the service account is not PEM")?;
         // reqwest uses the cryptography provider of the process. If one is installed already, it is the same.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(weft_service::tls::provider().install_default());
         let client = Client::builder().tls_certs_only(roots).no_proxy().timeout(WITHIN).build()?;
         let request = client.request(method, format!("https://{}{path}", self.server));
         let request = request.bearer_auth(token).header(CONTENT_TYPE, "application/json").body(body);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 use weft_policy::{Hold, LinePlace, Waited};
 
 use super::{Event, World};

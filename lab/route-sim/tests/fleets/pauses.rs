@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows where a test failed")]
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use weft_route_sim::{Choice, Host, Request, Rule, Run, Setup, Turn, View, Workload, rule, simulate};
 

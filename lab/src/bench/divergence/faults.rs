@@ -1,6 +1,6 @@
 //! Decides from a seed which reports are lost on their way.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use weft_index::{Report, ReportAck, ReportForm};
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use anyhow::Context;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use weft_attach::{Geometry, Region, SlotIndex, SlotReader, SlotWriter};
 use weft_types::ByteSize;

@@ -6,7 +6,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Placeholder for words that are different in each pass and conversation.
 const NONCE: &str = "NNNNNNNN";

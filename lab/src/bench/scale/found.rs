@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use futures_util::future::try_join_all;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use weft_index::Report;
 use weft_metadata_client::{LocateRequest, MetadataClient};
 use weft_route_sim::Workload;

@@ -75,7 +75,7 @@ fn equation(units: &[Times], outside: f64, measured_s: f64, part: impl Fn(&Times
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::super::trials::trials;

@@ -88,7 +88,7 @@ fn solve_subset(equations: &[Equation], chosen: &[usize], scales: &[f64; UNKNOWN
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! A seeded load for the comparison: requests of mixed lengths that arrive at random, whether or not earlier ones were
 //! answered.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use weft_engine_model::{Limits, Speeds};
 
@@ -39,14 +39,14 @@ pub(super) fn load(seed: u64, speeds: Speeds, limits: Limits, prompt_tokens_max:
     arrivals
 }
 
-fn at_once(dice: &mut impl Rng, longest: f64) -> Arrival {
+fn at_once(dice: &mut impl RngExt, longest: f64) -> Arrival {
     let prompt_tokens = between(dice, longest / SHORTEST, longest);
     let output_tokens = between(dice, OUTPUT_TOKENS[0], OUTPUT_TOKENS[1]);
     Arrival { at_s: 0.0, prompt_tokens, output_tokens }
 }
 
 /// A length whose logarithm is distributed evenly: most are short, as in real traces.
-fn between(dice: &mut impl Rng, shortest: f64, longest: f64) -> u32 {
+fn between(dice: &mut impl RngExt, shortest: f64, longest: f64) -> u32 {
     let length = shortest * (longest / shortest).powf(dice.random_range(0.0..1.0));
     length.round().max(1.0) as u32
 }

@@ -99,7 +99,7 @@ impl BareTls {
 /// TLS configurations of a server and of its client, with a new certificate.
 pub(super) fn configs() -> anyhow::Result<(ServerConfig, ClientConfig)> {
     let cipher_suites = vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256];
-    let provider = Arc::new(CryptoProvider { cipher_suites, ..ring::default_provider() });
+    let provider = Arc::new(CryptoProvider { cipher_suites, ..weft_service::tls::provider() });
     let certified = rcgen::generate_simple_self_signed(vec![NAME.to_owned()])?;
     let cert = certified.cert.der().clone();
     let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use tokio::time::Instant;
 use weft_index::{Change, Report, ReportForm};
 use weft_metadata_client::Follower;

@@ -45,7 +45,7 @@ impl PrefixIndex {
 mod tests {
     use std::collections::HashSet;
 
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
     use weft_types::{HolderId, IndexKey};
 

@@ -1,6 +1,6 @@
 //! What only a follower's copy does: it is built within a budget, and purged in memory order.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use weft_index::{Builder, Change, PrefixIndex};
 use weft_types::{HolderId, IndexKey};

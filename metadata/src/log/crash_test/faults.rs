@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::model::{Model, Step, perform};

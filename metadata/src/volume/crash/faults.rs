@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::super::SECTOR_BYTES;
@@ -106,7 +106,7 @@ impl CrashVolume {
     }
 
     /// A copy in which everything is durable, with one random fault of this kind.
-    pub(crate) fn with(&self, fault: Fault, random: &mut impl Rng) -> (Self, Damage) {
+    pub(crate) fn with(&self, fault: Fault, random: &mut impl RngExt) -> (Self, Damage) {
         let copy = self.settled();
         let names: Vec<String> = copy.names.lock().current.keys().cloned().collect();
         let file = names.choose(random).expect("a log has files").clone();
@@ -114,7 +114,7 @@ impl CrashVolume {
         (copy, damage)
     }
 
-    fn damage(&self, fault: Fault, file: String, names: &[String], random: &mut impl Rng) -> Damage {
+    fn damage(&self, fault: Fault, file: String, names: &[String], random: &mut impl RngExt) -> Damage {
         let mut damage = Damage { file: file.clone(), offset: 0, unwritten: None };
         match fault {
             Fault::BitFlip | Fault::BitFlips => damage.offset = self.flip_bits(fault, &file, random),
@@ -155,7 +155,7 @@ impl CrashVolume {
     }
 
     /// Flips one bit, or a few near each other; returns the offset of the first.
-    fn flip_bits(&self, fault: Fault, file: &str, random: &mut impl Rng) -> usize {
+    fn flip_bits(&self, fault: Fault, file: &str, random: &mut impl RngExt) -> usize {
         // Prefer the written part of the file.
         let len = self.len(file);
         let end = if random.random_bool(0.9) { self.written(file) } else { len };
@@ -169,7 +169,7 @@ impl CrashVolume {
     }
 
     /// Copies the bytes of a write to a random sector of any file.
-    fn misdirect(&self, bytes: &[u8], write: Option<u64>, names: &[String], random: &mut impl Rng) {
+    fn misdirect(&self, bytes: &[u8], write: Option<u64>, names: &[String], random: &mut impl RngExt) {
         let other = names.choose(random).expect("a log has files");
         self.change(other, |content| {
             // Sectors that were written later would have overwritten the bytes.
@@ -184,7 +184,7 @@ impl CrashVolume {
     }
 
     /// Reverts the last write of a random sector of the file. Returns the sector, and the contents that were written.
-    fn unwrite(&self, damage: &mut Damage, random: &mut impl Rng) -> (usize, Vec<u8>) {
+    fn unwrite(&self, damage: &mut Damage, random: &mut impl RngExt) -> (usize, Vec<u8>) {
         let mut taken = (0, Vec::new());
         self.change(&damage.file.clone(), |content| {
             // Prefer the latest writes.
@@ -203,7 +203,7 @@ impl CrashVolume {
         taken
     }
 
-    fn rename_at_rest(&self, fault: Fault, file: &str, names: &[String], random: &mut impl Rng) {
+    fn rename_at_rest(&self, fault: Fault, file: &str, names: &[String], random: &mut impl RngExt) {
         let mut held = self.names.lock();
         let found = held.current.remove(file).expect("it was chosen among them");
         match fault {

@@ -1,7 +1,7 @@
 //! Seeded histories of a fleet with one faulty device, whose pods are replaced at random.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use weft_types::{BlockHash, Incarnation};
 
 use super::*;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::report::extras::Extra;

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use weft_store::disk::format::{Space, StoreId};
 use weft_store::disk::{Appended, Compression, DiskBlock, DiskOptions, DiskTier, DiskWriter, FileDevice};

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use weft_store::disk::format::{Space, StoreId};
 use weft_store::disk::{Compression, DiskBlock, DiskOptions, DiskTier, DiskWriter, FileDevice, PageBuffer};

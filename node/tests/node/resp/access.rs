@@ -188,7 +188,7 @@ fn issue(files: &RespTls) -> CertificateDer<'static> {
 async fn connect(node: &Node, expected: &CertificateDer<'static>) -> std::io::Result<Client<TlsStream<TcpStream>>> {
     let mut roots = RootCertStore::empty();
     roots.add(expected.clone()).unwrap();
-    let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
+    let provider = Arc::new(weft_service::tls::provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let config = config.with_root_certificates(roots).with_no_client_auth();
     let stream = TcpStream::connect(node.resp_addr().unwrap()).await.unwrap();

@@ -14,8 +14,8 @@ use crate::{Ask, Candidate, Considered, Decision, Overlap, ScoringContext, Terms
 
 /// Endpoints, with the cost of a request at each. The three lists are in the same order.
 pub(crate) struct Scored<'c, 'a> {
-    pub(crate) candidates: SmallVec<[&'c Candidate<'a>; 8]>,
-    pub(crate) prefixes: SmallVec<[PrefixMatch; 8]>,
+    pub(crate) candidates: SmallVec<&'c Candidate<'a>, 8>,
+    pub(crate) prefixes: SmallVec<PrefixMatch, 8>,
     pub(crate) considered: Vec<Considered>,
     pub(crate) context: ScoringContext,
 }
@@ -51,7 +51,7 @@ impl Fleet {
         candidates: impl Iterator<Item = &'c Candidate<'a>>,
         near: Option<&EndpointId>,
     ) -> Scored<'c, 'a> {
-        let candidates: SmallVec<[_; 8]> = candidates.collect();
+        let candidates: SmallVec<_, 8> = candidates.collect();
         let (mut considered, mut prefixes) = self.estimate(now, ask, &candidates);
         if ask.adapter.is_some() {
             spread_adapters(&considered, &mut prefixes);
@@ -82,20 +82,20 @@ impl Fleet {
         now: Instant,
         ask: &Ask,
         candidates: &[&Candidate<'_>],
-    ) -> (Vec<Considered>, SmallVec<[PrefixMatch; 8]>) {
+    ) -> (Vec<Considered>, SmallVec<PrefixMatch, 8>) {
         let new = || EngineState::new(now, &self.priors);
         for Candidate { endpoint, .. } in candidates {
             let engine = self.engines.get_or_insert_with(endpoint, new);
             engine.advance(now, self.other_routers.load(now, endpoint), &self.priors);
             self.crowded = self.crowded.max(engine.late);
         }
-        let engines: SmallVec<[_; 8]> = candidates.iter().filter_map(|one| self.engines.get(&one.endpoint)).collect();
+        let engines: SmallVec<_, 8> = candidates.iter().filter_map(|one| self.engines.get(&one.endpoint)).collect();
         let common = Common::of(engines.iter().copied(), &self.priors);
         drop(engines);
         let mut considered = Vec::with_capacity(candidates.len());
         let mut prefixes = SmallVec::with_capacity(candidates.len());
         // Endpoints with the same model key share one slice of nodes, which is searched once for all of them.
-        let mut holders: SmallVec<[Holders<'_>; 1]> = SmallVec::new();
+        let mut holders: SmallVec<Holders<'_>, 1> = SmallVec::new();
         for candidate in candidates {
             let engine = self.engines.get_or_insert_with(&candidate.endpoint, new);
             engine.compare(candidate, &common, &self.priors);

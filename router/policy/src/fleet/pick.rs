@@ -70,7 +70,7 @@ impl Fleet {
 /// Endpoints that are left to pick from, as indices into `considered`.
 struct Shortlist<'c> {
     considered: &'c [Considered],
-    indices: SmallVec<[usize; 8]>,
+    indices: SmallVec<usize, 8>,
 }
 
 impl Shortlist<'_> {

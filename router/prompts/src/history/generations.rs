@@ -13,7 +13,7 @@ use super::run::Run;
 use super::runs::Runs;
 
 /// Endpoints, each with the number of leading chunks that it was sent.
-pub(super) type Held = SmallVec<[(Number, usize); 4]>;
+pub(super) type Held = SmallVec<(Number, usize), 4>;
 
 #[derive(Debug, Default)]
 pub(super) struct Generations {

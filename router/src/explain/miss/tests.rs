@@ -8,7 +8,7 @@ use weft_policy::Overlap;
 use weft_prompts::prompt::FoundBy;
 use weft_types::BlockSize;
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::super::tests::{attempt, considered, record};
 use super::*;
@@ -38,7 +38,7 @@ impl Sample {
             },
             index_age: Some(Duration::from_millis(10)),
             there: Arc::new([1]),
-            attempts: smallvec![attempt(endpoint, Overlap::default(), 0)],
+            attempts: SmallVec::from([attempt(endpoint, Overlap::default(), 0)]),
             ended: Some((Outcome::Answered, Duration::from_secs(1))),
             ..record(&format!("r{number}"))
         })));
@@ -209,7 +209,7 @@ fn listed_tokens_are_missed_if_they_cost_too_much_or_their_holder_failed() {
     assert_eq!(uncounted, [Miss::NotCounted]);
     let failed = sample.last(|record| {
         let device = Overlap { device_tokens: 640, ..Overlap::default() };
-        record.attempts = smallvec![attempt("e3", device, 640), attempt("e1", Overlap::default(), 0)];
+        record.attempts = SmallVec::from([attempt("e3", device, 640), attempt("e1", Overlap::default(), 0)]);
     });
     assert_eq!(failed, [Miss::HolderFailed { endpoint: "e3".parse().unwrap(), tokens: 640 }]);
 }

@@ -49,7 +49,7 @@ struct Reasons<'r> {
 #[derive(Default)]
 pub(super) struct Guessed<'r> {
     /// Endpoints that are only assumed to have part of the prompt, since it was sent to them before. In order.
-    endpoints: SmallVec<[&'r EndpointId; 4]>,
+    endpoints: SmallVec<&'r EndpointId, 4>,
     /// The longest beginning that one was sent; `None`: the history was not needed.
     longest: Option<u32>,
 }
@@ -156,7 +156,7 @@ impl Gateway {
         except: impl Fn(&Endpoint) -> bool,
     ) -> (Vec<Candidate<'r>>, Guessed<'r>) {
         let Routing { model, prompt, .. } = routing;
-        let mut held: SmallVec<[_; 8]> = model.served.iter().map(|served| prompt.on_device(served)).collect();
+        let mut held: SmallVec<_, 8> = model.served.iter().map(|served| prompt.on_device(served)).collect();
         let mut guessed = Guessed::default();
         if held.contains(&None) {
             let sent = self.history.leading_tokens(routing.space(), routing.content());
@@ -323,7 +323,7 @@ impl Routing {
             without_node.extend(served.has_lost_node().then_some(number));
             number
         });
-        let there = there.collect::<SmallVec<[_; 8]>>().as_slice().into();
+        let there = there.collect::<SmallVec<_, 8>>().as_slice().into();
         Record {
             request: self.id,
             clients_id: self.clients_id.clone(),

@@ -4,7 +4,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Permutations for the null distribution: p-values down to 1 in 2,000.
 const PERMUTATIONS: usize = 2_000;

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use weft_index::{Change, Report, ReportForm, Run};
 use weft_metadata_proto::v1::{BlockList, CutOff, Selection, WatchFilter, WatchItem};

@@ -5,7 +5,7 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::sync::{Arc, Barrier};
 
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::Device;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use weft_types::Checksum;
 
 use super::*;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ::http::{StatusCode, Uri};
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

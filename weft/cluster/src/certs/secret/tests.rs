@@ -59,7 +59,7 @@ async fn ask_for(dir: &Path, existing: bool, status: u16, answer: &'static str) 
     let sent = Arc::new(Mutex::new(Vec::new()));
     let taking = Arc::clone(&sent);
     let serving = tokio::spawn(async move {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(weft_service::tls::provider());
         let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let chain = vec![CertificateDer::from_pem_slice(cert.as_bytes()).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
