@@ -44,7 +44,7 @@ TEST_WHOLE = tests/whole/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 pace = tests/pace/run.sh $(abspath $(ENGINES) $(1) $(VERSIONS)/$(lastword $(VLLM)))
 TEST_MODELS = tests/models/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 
-# Folder for ruff, mypy, cargo-deny, mdBook, lychee and, unless it is installed, nextest.
+# Folder for ruff, mypy, cargo-deny, mdBook, lychee and, unless they are installed, nextest and Node.js.
 LINTERS ?= target/linters
 DENY = $(LINTERS)/cargo-deny/bin/cargo-deny
 SITE_TOOLS = $(LINTERS)/site/bin
@@ -105,7 +105,7 @@ FAILED = target/failed-stages
 JUNIT = target/nextest/default/junit.xml
 
 .PHONY: speeds pace stage-pace whole stage-whole twins stage-twins build check rivals report engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
-.PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
+.PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools node-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -340,8 +340,8 @@ llama: setup ## test a router in front of real llama.cpp servers (needs llama-se
 	$(WEFT_FOR_TESTS)
 	PATH=$(if $(PROGRAMS),$(abspath $(PROGRAMS)):)$$PATH WEFT=$(BUILT)/debug/weft target/llama/venv/bin/pytest -q -p no:cacheprovider tests/llama-cpp
 
-console: setup ## test the router's web console in a headless Chromium (screenshots in target/console)
-	@command -v chromium >/dev/null && command -v npm >/dev/null || $(call install,chromium fonts-dejavu-core $$(command -v npm >/dev/null || echo npm))
+console: setup node-tools ## test the router's web console in a headless Chromium (screenshots in target/console)
+	@command -v chromium >/dev/null || $(call install,chromium fonts-dejavu-core)
 	@mkdir -p target/console && cp tests/console/package.json target/console/
 	npm install --silent --no-audit --no-fund --prefix target/console
 	$(WEFT_FOR_TESTS)
@@ -490,13 +490,19 @@ fault-tools:
 	@command -v nft >/dev/null && command -v ip >/dev/null && command -v strace >/dev/null && command -v faketime >/dev/null || \
 		$(call install,nftables iproute2 strace faketime) || true
 
+# Gets Node.js 26 from conda-forge, unless PATH has it: Debian's is older.
+node-tools chart-tools chart stage-chart console: export PATH := $(abspath $(LINTERS))/node/bin:$(PATH)
+node-tools:
+	@node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' 2>/dev/null && command -v npm >/dev/null || \
+		{ $(MAKE) --no-print-directory linters && $(LINTERS)/bin/python tests/chart/from_conda_forge.py nodejs==26.10.0 $(LINTERS)/node; }
+
 # Installs Helm, and tools that check its output, into target/chart.
-chart-tools:
-	@missing=$$(command -v promtool >/dev/null || echo prometheus; command -v npm >/dev/null || echo npm; \
+chart-tools: node-tools
+	@missing=$$(command -v promtool >/dev/null || echo prometheus; \
 		python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv); \
 	test -z "$$missing" || $(call install,$$missing) || true
 	@tests/chart/tools.sh target/chart || { \
-		echo "The chart's tools are missing. They take npm, Python with venv (apt-get install npm python3-venv), packages from npm's registry and PyPI, and Helm 4 in PATH or from conda-forge."; \
+		echo "The chart's tools are missing. They take Python with venv (apt-get install python3-venv), packages from npm's registry and PyPI, and Helm 4 in PATH or from conda-forge."; \
 		exit 1; }
 
 # rustc needs a C linker, and two dependencies (ring, zstd) compile C.

@@ -23,7 +23,7 @@ if ! cmp -s "$here/requirements.txt" "$folder/requirements.txt"; then
 fi
 # npm needs its package.json from the start, so a second copy tells that the installation was completed.
 if ! cmp -s "$here/package.json" "$folder/installed.json"; then
-    command -v npm >/dev/null || { echo "tools.sh: needs npm: apt-get install npm" >&2; exit 1; }
+    command -v npm >/dev/null || { echo "tools.sh: needs Node.js 26 with npm: run make chart-tools" >&2; exit 1; }
     cp "$here/package.json" "$folder/package.json"
     retried npm install --silent --no-audit --no-fund --prefix "$folder"
     cp "$here/package.json" "$folder/installed.json"

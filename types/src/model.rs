@@ -364,8 +364,8 @@ const TOKEN_BYTES: usize = size_of::<u32>();
 fn push_tokens(message: &mut Vec<u8>, tokens: &[u32]) {
     let begin = message.len();
     message.resize(begin + tokens.len() * TOKEN_BYTES, 0);
-    for (bytes, token) in message[begin..].chunks_exact_mut(TOKEN_BYTES).zip(tokens) {
-        bytes.copy_from_slice(&token.to_le_bytes());
+    for (bytes, token) in message[begin..].as_chunks_mut().0.iter_mut().zip(tokens) {
+        *bytes = token.to_le_bytes();
     }
 }
 

@@ -55,7 +55,7 @@ impl Prompt {
         body.push('}');
         content::read(&Scan::parse(body.as_bytes()).ok()?, order, &mut content);
         let mut last = 0;
-        let chunks = content.bytes.chunks_exact(CHUNK_BYTES).map(|chunk| {
+        let chunks = content.bytes.as_chunks::<CHUNK_BYTES>().0.iter().map(|chunk| {
             last = xxh3_64_with_seed(chunk, last);
             last
         });

@@ -145,8 +145,8 @@ impl Room {
         let mut longest = 0;
         // Length of the free run that ends at the current slot.
         let mut length = 0;
-        for at in segment * SEGMENT_WORDS..(segment + 1) * SEGMENT_WORDS {
-            let word = self.words[at];
+        let first = segment * SEGMENT_WORDS;
+        for (at, &word) in (first..).zip(&self.words[first..first + SEGMENT_WORDS]) {
             if word == 0 {
                 length = 0;
                 continue;

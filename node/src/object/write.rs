@@ -103,7 +103,7 @@ impl Objects {
         self.metrics.blocks.stored.inc_by(entries.len() as u64);
         self.metrics.bytes.stored.inc_by(bytes);
         if (dropped || !removed.is_empty())
-            && let Err(error) = self.clear(vec![name], Some(&removed).filter(|_| !dropped)).await
+            && let Err(error) = self.clear(vec![name], (!dropped).then_some(&removed)).await
         {
             tracing::warn!(
                 error,

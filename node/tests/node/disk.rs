@@ -59,7 +59,7 @@ pub(crate) fn spoil(folder: &Path, block: &BlockHash) {
         }
         let content = std::fs::read(&path).unwrap();
         let wanted = bytes_of(block);
-        let at = content.chunks_exact(4096).position(|page| page[..wanted.len()] == wanted);
+        let at = content.as_chunks::<4096>().0.iter().position(|page| page[..wanted.len()] == wanted);
         if let Some(page) = at {
             let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
             file.write_at(&[!wanted[0]], page as u64 * 4096).unwrap();

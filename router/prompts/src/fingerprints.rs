@@ -26,15 +26,15 @@ impl Fingerprints {
     /// Fingerprints of a prompt's tokens.
     pub fn of_tokens(seed: u64, tokens: &[u32]) -> Self {
         let mut last = seed;
-        let fingerprint = |chunk: &[u32]| {
+        let fingerprint = |chunk: &[u32; Self::CHUNK_TOKENS as usize]| {
             let mut bytes = [0; Self::CHUNK_BYTES];
-            for (out, token) in bytes.chunks_exact_mut(size_of::<u32>()).zip(chunk) {
-                out.copy_from_slice(&token.to_le_bytes());
+            for (out, token) in bytes.as_chunks_mut().0.iter_mut().zip(chunk) {
+                *out = token.to_le_bytes();
             }
             last = following(last, &bytes);
             last
         };
-        Self(tokens.chunks_exact(Self::CHUNK_TOKENS as usize).map(fingerprint).collect())
+        Self(tokens.as_chunks().0.iter().map(fingerprint).collect())
     }
 
     /// One for each chunk.

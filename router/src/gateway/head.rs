@@ -27,6 +27,10 @@ use crate::refusal::{Refusal, brief};
 const ONE_MODEL: &str = "/v1/models/";
 
 /// What to do with a request that was let in.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly all requests go to an engine, and a box would cost each an allocation"
+)]
 pub(crate) enum LetIn {
     /// The router itself answers it.
     Answered(Response<Bytes>),

@@ -29,10 +29,10 @@ impl Balancer {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let addr = listener.local_addr()?;
         let accepting = tokio::spawn(async move {
-            for first in 0.. {
+            for first in (0..routers.len()).cycle() {
                 let Ok((client, _)) = listener.accept().await else { continue };
                 let mut order = routers.clone();
-                order.rotate_left(first % routers.len());
+                order.rotate_left(first);
                 tokio::spawn(pass(client, order));
             }
         });

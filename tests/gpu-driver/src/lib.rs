@@ -21,7 +21,6 @@
 //!
 //! Times measured with it say nothing about any GPU: the device's name says so too.
 #![expect(unsafe_code, reason = "it has the C interface of a driver, whose callers hand over raw pointers")]
-#![expect(clippy::unwrap_used, reason = "a stand-in that meets what it did not expect should stop the test")]
 
 mod calls;
 pub mod control;

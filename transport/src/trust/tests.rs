@@ -1,5 +1,6 @@
 //! Peers that must not be trusted are refused, and both sides log what was presented, what was expected, and what to
 //! do.
+#![expect(clippy::result_large_err, reason = "a refusal is what these tests expect, with both logs")]
 
 use std::io;
 use std::sync::Arc;

@@ -59,7 +59,7 @@ fn compare(id: &str, ca: &Ca, ip: IpAddr, image: impl Fn(SocketAddr) -> SocketAd
 /// smaller they are, signs and mantissas random.
 fn kv(number: usize, block: &mut [u8]) {
     let mut dice = ChaCha8Rng::seed_from_u64(number as u64);
-    for value in block.chunks_exact_mut(2) {
+    for value in block.as_chunks_mut::<2>().0 {
         let random = dice.next_u32();
         let below = (random >> 8 | 1 << 16).trailing_zeros() + (random >> 24) * 5 / 256;
         let sign_and_mantissa = random & 0x807f;

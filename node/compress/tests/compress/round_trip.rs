@@ -72,7 +72,8 @@ fn values_of_every_type_shrink_by_most_of_what_their_exponents_repeat() {
 #[test]
 fn zeros_between_values_take_no_more_than_these() {
     let values = values(TYPES[0], &(0..50_000).map(|number| number << 12 | 0xfff).collect::<Vec<u32>>());
-    let filled_up: Vec<u8> = values.chunks_exact(160).flat_map(|head| [head, &[0; 96]].concat()).collect();
+    let filled_up: Vec<u8> =
+        values.as_chunks::<160>().0.iter().flat_map(|head| [&head[..], &[0; 96]].concat()).collect();
     let alone = round_trip(&values).expect("it shrinks").len() as f64 / values.len() as f64;
     let together = round_trip(&filled_up).expect("it shrinks").len() as f64 / filled_up.len() as f64;
     assert!(together < alone + 0.01, "{alone:.3}, with zeros {together:.3}");

@@ -405,7 +405,7 @@ impl Trailer {
         let (table, page) = into.split_last_chunk_mut::<PAGE_BYTES>().expect("a footer has a trailer");
         let (compressed, others): (Vec<&FooterEntry>, Vec<_>) = entries.iter().partition(|entry| entry.is_compressed());
         for (entry, bytes) in
-            others.into_iter().chain(compressed.iter().copied()).zip(table.chunks_exact_mut(ENTRY_BYTES))
+            others.into_iter().chain(compressed.iter().copied()).zip(table.as_chunks_mut::<ENTRY_BYTES>().0)
         {
             entry.encode(bytes);
         }
@@ -450,7 +450,12 @@ impl Trailer {
         if xxh3_64_with_seed(table, store.seed()) != self.checksum {
             return None;
         }
-        let entries = table.chunks_exact(ENTRY_BYTES).take(self.entries as usize).map(FooterEntry::decode);
+        let entries = table
+            .as_chunks::<ENTRY_BYTES>()
+            .0
+            .iter()
+            .take(self.entries as usize)
+            .map(|bytes| FooterEntry::decode(bytes));
         let mut entries: Vec<_> = entries.collect();
         let compressed = entries.len().checked_sub(self.compressed as usize)?;
         let compressed = &mut entries[compressed..];

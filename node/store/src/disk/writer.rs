@@ -391,7 +391,7 @@ impl DiskWriter {
         }
         let mut staged = self.staged.bytes();
         let mut buffers = Vec::with_capacity(2 * blocks.len());
-        for (header, block) in self.headers.bytes().chunks_exact(PAGE_BYTES).zip(blocks) {
+        for (header, block) in self.headers.bytes().as_chunks::<PAGE_BYTES>().0.iter().zip(blocks) {
             let data = match block.in_place(keys.is_some()) {
                 Some(bytes) => bytes,
                 None => staged.split_off(..block.padded()).unwrap_or_default(),

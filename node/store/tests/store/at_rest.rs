@@ -98,10 +98,10 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 /// How many of the blocks' words of 8 bytes, and of their checksums, are found on the device.
 fn words_found(folder: &Path) -> usize {
     let all: Vec<_> = files(folder).iter().flat_map(|path| fs::read(path).unwrap()).collect();
-    let words: HashSet<_> = all.chunks_exact(8).collect();
+    let words: HashSet<_> = all.as_chunks::<8>().0.iter().collect();
     let of = |block: Vec<u8>| {
-        let own = block.chunks_exact(8).filter(|word| words.contains(word)).count();
-        own + usize::from(words.contains(&Checksum::of(&block).get().to_le_bytes()[..]))
+        let own = block.as_chunks::<8>().0.iter().filter(|word| words.contains(word)).count();
+        own + usize::from(words.contains(&Checksum::of(&block).get().to_le_bytes()))
     };
     (0..BLOCKS).map(data).map(of).sum()
 }

@@ -26,7 +26,7 @@ impl Default for Ring {
 impl Ring {
     /// The latest turn with this key.
     pub(super) fn get(&self, key: u64) -> Option<&Turn> {
-        let at = Some(self.slots[key as usize % SLOTS] ^ label(key)).filter(|_| key != 0)?;
+        let at = (key != 0).then(|| self.slots[key as usize % SLOTS] ^ label(key))?;
         let (turn, _) = self.turns.get(at as usize)?;
         turn.keys.all().any(|own| own == key).then_some(turn)
     }

@@ -54,7 +54,7 @@ impl<'a> ResponseHandler<'a> {
             self.ends_as = Outcome::of(status);
             let pick = &self.picked.endpoint;
             self.is_others = metadata.and_then(served).is_some_and(|served| pick.socket() != Some(served));
-            pick.replied(Instant::now(), Some(status).filter(|_| !self.is_others));
+            pick.replied(Instant::now(), (!self.is_others).then_some(status));
             // The request or the gateway may be to blame, not the endpoint: the next probe decides.
             if self.is_others || status.is_server_error() {
                 pick.record_doubtful_error();

@@ -1,6 +1,5 @@
 //! An interrupted bench leaves neither files nor processes behind. If the reader of its output closes the pipe, the
 //! bench ends without an error message.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,4 @@
 //! Nodes that need the same prefix each fetch it once, and not all from the node that had it first.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

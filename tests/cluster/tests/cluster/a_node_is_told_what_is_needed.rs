@@ -1,6 +1,5 @@
 //! If a request goes to an engine whose node lacks its prefix, the router tells the node, which fetches the prefix
 //! before the engine asks for it.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::thread;
 

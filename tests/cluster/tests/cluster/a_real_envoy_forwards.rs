@@ -1,6 +1,5 @@
 //! A real Envoy in front of real processes asks a router for the endpoint of each request, and forwards the request
 //! there: `make gateway`.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::collections::BTreeSet;
 use std::fs;

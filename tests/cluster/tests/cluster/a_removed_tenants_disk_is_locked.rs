@@ -1,6 +1,5 @@
 //! A tenant's blocks on a node's disk can be read again after the node was killed, but not after the tenant was
 //! removed, not even from an earlier copy of the disk with the same master key.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::fs;
 use std::path::Path;

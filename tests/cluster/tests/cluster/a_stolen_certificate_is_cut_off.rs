@@ -1,6 +1,5 @@
 //! The user of a stolen node certificate is cut off when it is revoked, and when it expires: in the middle of running
 //! calls, by every member and by nodes. The test prints how long that took.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
 //! Each kind of advice for which `weft report` promises a gain is followed, and gains 0.7 to 1.3 times as much.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 mod clients;
 mod operators;

@@ -3,7 +3,6 @@
 //!
 //! Once a client has received the beginning of a stream, another engine cannot take over: such a stream ends with an
 //! error event.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::time::Duration;
 

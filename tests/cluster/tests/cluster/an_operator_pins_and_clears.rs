@@ -1,7 +1,6 @@
 //! Typical tasks of an operator: adding a tenant and its key, looking a prompt up, pinning it against clearing,
 //! clearing it for good, and reading the audit log. Also, a node that runs out of memory evicts everything that is not
 //! pinned.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::process::Command;
 use std::sync::Arc;

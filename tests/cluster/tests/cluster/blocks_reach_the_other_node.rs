@@ -1,6 +1,5 @@
 //! An engine loads blocks that another node has stored: the same bytes, over QUIC, both while that node runs and after
 //! it was drained.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
 //! `weft clear` holds for hosts and drives that were away, and takes nothing that it was not asked for. `weft drain` takes
 //! along what is pinned on a disk.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,6 +1,5 @@
 //! A router without a tokenizer finds a conversation by the blocks that an engine has made of it, also after a
 //! restart. `tests/engines/test_conversations.py` does the same with real engines.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::fs;
 use std::time::Instant;

@@ -3,7 +3,6 @@
 //!
 //! The name is in an `/etc/hosts` that only the router sees, in its own mount namespace. So the router resolves it like
 //! any other name.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::fs;
 use std::process::Command;

@@ -1,6 +1,5 @@
 //! Clients that connect and never finish a request, or that send more than fits, cost a bounded amount of memory, and
 //! do not affect others. `--nocapture` shows memory and processor time. The latter is only printed, not asserted.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};

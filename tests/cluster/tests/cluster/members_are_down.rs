@@ -1,6 +1,5 @@
 //! What operators' commands say while metadata members are down, or refuse the operator's certificate. They find out at
 //! once, instead of trying until their time is up.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::process::Command;
 

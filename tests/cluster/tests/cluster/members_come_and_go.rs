@@ -1,6 +1,5 @@
 //! Changes the metadata group with an operator's commands: a member whose disk is lost is replaced, comes back empty
 //! with its old id, leadership is handed to the new member, and that member is removed again.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use anyhow::Result;
 use serde_json::Value;

@@ -2,7 +2,6 @@
 //! alerts of the chart are checked against that page.
 //!
 //! After a change: `WRITE_METRICS_DOCS=1 cargo test -p weft-cluster-tests --test cluster metrics_are_documented`.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

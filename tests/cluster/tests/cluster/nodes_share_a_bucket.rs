@@ -1,7 +1,6 @@
 //! A node serves blocks that another one wrote to object storage, after that one was killed and its disk was lost: the
 //! same bytes, from an S3 server and from a folder. Object storage that hangs costs one deadline, and a block with a
 //! changed byte is a miss. The S3 server runs in this process; `make objects` runs further tests with a real one.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::fs;
 use std::os::unix::net::UnixStream;

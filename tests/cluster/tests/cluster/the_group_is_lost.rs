@@ -1,6 +1,5 @@
 //! A lost metadata group is recovered: first completely from a backup, then, after the loss of two of three members,
 //! from the remaining one. Nodes and engines join the new group by themselves.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::fs::{self, File};
 use std::process::Command;

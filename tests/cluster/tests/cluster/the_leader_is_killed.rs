@@ -1,6 +1,5 @@
 //! The metadata leader is killed with SIGKILL during a replay: no request fails, nothing that was acknowledged is lost,
 //! and another member leads.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::time::Instant;
 

@@ -1,5 +1,4 @@
 //! `weft report` says what engines have counted, under concurrent load. `make report` does the same with real engines.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::thread;
 

@@ -4,7 +4,6 @@
 //!
 //! A router learns of the other's requests a tenth of a second late. `router/policy/tests/fleet/two_routers.rs` shows
 //! what that costs when engines are nearly full.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;

@@ -1,7 +1,6 @@
 //! Generates `docs/config.md` from the doc comments of the configuration structs, so that it is never out of date.
 //!
 //! After a change: `WRITE_CONFIG_DOCS=1 cargo test -p weft-tidy config_docs`.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,5 +1,4 @@
 //! Reads the manifests of our crates.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,4 @@
 //! Checks the shape of the code: size of files, opening docs, lints in force, and where unsafe code is allowed.
-#![expect(clippy::unwrap_used, reason = "a test stops at what it did not expect")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
