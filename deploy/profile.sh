@@ -2,7 +2,7 @@
 # Profiles the router, and writes the result to deploy/router.profdata, which release.sh uses to optimise the binary.
 # An instrumented build serves chats for a minute, with and without a tokenizer, streamed and not streamed.
 #
-#   deploy/profile.sh [--out target/profile]
+#   [LLVM_PROFDATA=PROGRAM] deploy/profile.sh [--out target/profile]
 set -eu
 
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -14,7 +14,8 @@ while [ $# -gt 0 ]; do
     esac
 done
 cd "$top"
-merge=$(rustc --print target-libdir)/../bin/llvm-profdata
+# It has to be of the LLVM that `rustc -vV` names.
+merge=${LLVM_PROFDATA:-$(rustc --print target-libdir)/../bin/llvm-profdata}
 [ -x "$merge" ] || rustup component add llvm-tools
 
 PROFILE_INTO=$out/counts "$top/deploy/release.sh" --out "$out"

@@ -9,7 +9,7 @@ use crate::workload::{Block, Workload};
 pub enum Kind {
     /// `weft-index`.
     Weft,
-    /// `kv-index` 2.0: `ChainIndex`.
+    /// `kv-index` 3.2: `ChainIndex`.
     Chain,
     /// `dynamo-kv-router` 1.6: `ConcurrentRadixTreeCompressed`.
     Crtc,

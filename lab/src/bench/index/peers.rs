@@ -1,4 +1,4 @@
-//! Compares the index with those of other routers, as published: `kv-index` 2.0 (`ChainIndex`) and `dynamo-kv-router`
+//! Compares the index with those of other routers, as published: `kv-index` 3.2 (`ChainIndex`) and `dynamo-kv-router`
 //! 1.6 (`ConcurrentRadixTreeCompressed`, `RadixTree`), on one workload.
 //!
 //! They are used by a separate crate, `bench/index`, which is built here, since it needs hundreds of crates that
