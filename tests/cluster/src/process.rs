@@ -90,9 +90,9 @@ pub fn python_module() -> PathBuf {
 
 /// An artifact of another package, which cargo does not build for this one's tests.
 fn built(artifact: &str) -> PathBuf {
-    // <target>/<profile>/deps/<this test>
+    // <target>/<profile>/build/<package>/<hash>/out/<this test>
     let test = std::env::current_exe().expect("a test knows its executable");
-    let artifact = test.parent().and_then(Path::parent).expect("tests lie two folders deep").join(artifact);
+    let artifact = test.ancestors().nth(5).expect("tests lie four folders below the programs").join(artifact);
     let modified = |file: &Path| fs::metadata(file).and_then(|file| file.modified()).ok();
     let built = modified(&artifact);
     assert!(built.is_some(), "{} is missing: run `make build`", artifact.display());

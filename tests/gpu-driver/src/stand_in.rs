@@ -60,10 +60,11 @@ pub fn with_stand_in(test: &str, body: impl FnOnce()) {
     assert!(ended.status.success() && said.contains("1 passed"), "with the stand-in: {}\n{said}{errors}", ended.status);
 }
 
-/// The library, which cargo puts beside the test or one folder up.
+/// The latest build of the library. Cargo puts it, like the test, into `build/<package>/<hash>/out`.
 fn library() -> PathBuf {
     let own = env::current_exe().unwrap();
-    let places = own.ancestors().skip(1).take(2).flat_map(|folder| [folder.to_owned(), folder.join("deps")]);
-    let mut files = places.map(|folder| folder.join("libweft_gpu_driver.so"));
-    files.find(|file| file.is_file()).expect("libweft_gpu_driver.so beside the test: build weft-gpu-driver")
+    let builds = own.ancestors().nth(4).unwrap().join("weft-gpu-driver").read_dir().into_iter().flatten();
+    let files = builds.map(|build| build.unwrap().path().join("out/libweft_gpu_driver.so"));
+    let dated = files.filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file)));
+    dated.max().expect("libweft_gpu_driver.so is missing: run `make build`").1
 }
