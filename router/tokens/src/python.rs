@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
+use icu_properties::CodePointMapData;
+use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
 use minijinja::Value;
 use minijinja::value::{DynObject, Enumerator, Object, ObjectRepr, ValueKind};
 
@@ -136,12 +138,10 @@ fn quote(string: &str, text: &mut String) {
     text.push(mark);
 }
 
-/// `str.isprintable()`, which matches the escaping in Rust.
+/// `str.isprintable()`. An older Python does not know the newest characters, and escapes them.
 fn is_printable(each: char) -> bool {
-    // On its own, a combining mark is escaped, too.
-    each.is_ascii_graphic()
-        || each.escape_debug().count() == 1
-        || String::from_iter(['a', each]).escape_debug().count() == 2
+    let unprintable = GeneralCategoryGroup::Other.union(GeneralCategoryGroup::Separator);
+    each == ' ' || !unprintable.contains(CodePointMapData::<GeneralCategory>::new().get(each))
 }
 
 #[cfg(test)]
