@@ -155,8 +155,8 @@ impl Turn {
 impl Block {
     fn call(self) -> Value {
         let function = [("arguments", self.input.unwrap_or_default()), ("name", Value::from(self.name))];
-        let function: Value = function.into_iter().collect();
-        [("id", Value::from(self.id)), ("function", function), ("type", Value::from("function"))].into_iter().collect()
+        let function = Value::from_pairs(function);
+        Value::from_pairs([("id", Value::from(self.id)), ("function", function), ("type", Value::from("function"))])
     }
 
     fn result(self) -> Result<Message, TokensError> {
@@ -176,5 +176,5 @@ fn typed(schema: Value) -> Value {
     }
     let keys = schema.try_iter().into_iter().flatten();
     let fields = keys.map(|key| (key.clone(), schema.get_item(&key).unwrap_or_default()));
-    fields.chain([(Value::from("type"), Value::from("object"))]).collect()
+    Value::from_pairs(fields.chain([(Value::from("type"), Value::from("object"))]))
 }

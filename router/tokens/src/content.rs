@@ -5,6 +5,7 @@
 //! macros, but ignores scopes.
 
 use minijinja::machinery::parse;
+use minijinja::syntax::SyntaxConfig;
 use serde_json::Value as Json;
 
 /// The shape of `content` that a template was written for.
@@ -29,7 +30,7 @@ impl ContentShape {
 
 /// The syntax tree of a template, if it can be parsed.
 pub(crate) fn tree(template: &str) -> Option<Json> {
-    let tree = parse(template, "chat_template", Default::default(), Default::default());
+    let tree = parse(template, "chat_template", SyntaxConfig::default());
     serde_json::to_value(&tree.ok()?).ok()
 }
 

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 
 use chrono::Local;
 use chrono::format::StrftimeItems;
+use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Kwargs, from_args};
 use minijinja::{Environment, Error, ErrorKind, State, Value};
 use minijinja_contrib::{globals, pycompat};
@@ -16,8 +17,9 @@ use crate::json::{self, Style};
 use crate::markup::{self, marked_as};
 use crate::python;
 
-/// Steps that rendering a prompt may take: a hundred times those of the longest chats. The limit is needed because
-/// templates come with models, and models come from third parties.
+/// Steps that rendering a prompt may take: a hundred times the instructions of the longest chats. 64 bytes that a
+/// template creates or reads are a step, too, so it allocates at most 640 MB. The limit is needed because templates
+/// come with models, and models come from third parties.
 const STEPS_MAX: u64 = 10_000_000;
 
 /// Error that a template raised through `raise_exception`: the messages are at fault, not the template.
@@ -28,8 +30,8 @@ pub(crate) struct Raised;
 /// An environment with only the features of Jinja itself.
 pub(crate) fn plain() -> Environment<'static> {
     let mut environment = Environment::new();
-    environment.set_trim_blocks(true);
-    environment.set_lstrip_blocks(true);
+    let syntax = SyntaxConfig::builder().trim_blocks(true).lstrip_blocks(true).build();
+    environment.set_syntax(syntax.expect("the delimiters are the default ones"));
     environment.set_fuel(Some(STEPS_MAX));
     environment.set_unknown_method_callback(method);
     environment
@@ -103,13 +105,13 @@ fn indent(
 }
 
 /// Python's methods.
-fn method(state: &State<'_, '_>, value: &Value, name: &str, arguments: &[Value]) -> Result<Value, Error> {
+fn method(state: &mut State<'_, '_>, value: &Value, name: &str, arguments: &[Value]) -> Result<Value, Error> {
     let returned = method_of_any(state, value, name, arguments)?;
     if value.is_safe() { markup::of_method(name, returned) } else { Ok(returned) }
 }
 
 /// The methods of `pycompat`, and those of strings that it lacks or implements differently.
-fn method_of_any(state: &State<'_, '_>, value: &Value, name: &str, arguments: &[Value]) -> Result<Value, Error> {
+fn method_of_any(state: &mut State<'_, '_>, value: &Value, name: &str, arguments: &[Value]) -> Result<Value, Error> {
     match (value.as_str(), name) {
         (Some(text), "strip" | "lstrip" | "rstrip") => {
             let (marks,): (Option<&str>,) = from_args(arguments)?;

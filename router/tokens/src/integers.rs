@@ -65,7 +65,9 @@ pub(crate) fn quoted(json: &[u8]) -> Option<Vec<u8>> {
 pub(crate) fn restored(value: &Value) -> Value {
     let inner = value.try_iter().into_iter().flatten();
     match value.kind() {
-        ValueKind::Map => inner.map(|key| (key.clone(), restored(&value.get_item(&key).unwrap_or_default()))).collect(),
+        ValueKind::Map => {
+            Value::from_pairs(inner.map(|key| (key.clone(), restored(&value.get_item(&key).unwrap_or_default()))))
+        }
         ValueKind::Seq | ValueKind::Iterable => inner.map(|one| restored(&one)).collect(),
         _ => value.as_str().and_then(integer).unwrap_or_else(|| value.clone()),
     }

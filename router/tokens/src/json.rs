@@ -46,7 +46,7 @@ pub(crate) fn sorted(value: &Value) -> Value {
         ValueKind::Map => {
             let keys: BTreeSet<Value> = inner.collect();
             let entry = |key: Value| (key.clone(), sorted(&value.get_item(&key).unwrap_or_default()));
-            keys.into_iter().map(entry).collect()
+            Value::from_pairs(keys.into_iter().map(entry))
         }
         ValueKind::Seq | ValueKind::Iterable => inner.map(|one| sorted(&one)).collect(),
         _ => value.clone(),

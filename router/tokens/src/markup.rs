@@ -1,8 +1,9 @@
 //! Texts that a template marks as HTML with `safe` or `escape`.
 //!
 //! Templates of chats escape nothing by themselves. But in Jinja, a marked text is a `Markup` of the Python package
-//! `markupsafe`, which escapes what `+` adds to it, on either side; `~` does not. minijinja's `+` never escapes, so a
-//! template that marks texts calls a function in its place ([`with_additions`]).
+//! `markupsafe`, which escapes what `+` adds to it, on either side; `~` does not, and its result is never marked.
+//! minijinja's `+` does not escape, and its `~` of two marked texts is marked. So a template that marks texts is
+//! rewritten ([`with_python_operators`]).
 
 use minijinja::value::ValueKind;
 use minijinja::{Error, ErrorKind, State, Value, context};
@@ -20,15 +21,16 @@ const MARKING: [&str; 3] = ["safe", "escape", "e"];
 /// Methods that escape their arguments in Python, which templates of chats do not use on marked texts.
 const ESCAPING: [&str; 4] = ["replace", "join", "format", "format_map"];
 
-/// The template with [`ADD`] in place of `+`, if it marks texts; otherwise as it is.
-pub(crate) fn with_additions(source: String) -> String {
+/// The template with [`ADD`] in place of `+`, and an unmarked empty text within each `~`, if it marks texts; otherwise
+/// as it is.
+pub(crate) fn with_python_operators(source: String) -> String {
     let Some(tree) = tree(&source) else { return source };
     let marks = |filter: &Json| filter["name"].as_str().is_some_and(|name| MARKING.contains(&name));
     if !all(&tree, "expr", "Filter").into_iter().any(marks) {
         return source;
     }
     let mut edits = Vec::new();
-    if find_additions(&tree, &source, &mut edits).is_none() {
+    if find_operators(&tree, &source, &mut edits).is_none() {
         return source;
     }
     edits.sort_by_key(|edit| edit.at);
@@ -51,24 +53,30 @@ struct Edit {
     inserted: String,
 }
 
-/// Adds the changes for each `+` in a tree; `None`: one is not where it should be.
-fn find_additions(tree: &Json, source: &str, edits: &mut Vec<Edit>) -> Option<()> {
+/// Adds the changes for each `+` and `~` in a tree; `None`: one is not where it should be.
+fn find_operators(tree: &Json, source: &str, edits: &mut Vec<Edit>) -> Option<()> {
     let inner = &tree["inner"];
-    if tree["expr"] == "BinOp" && inner[0]["op"] == "Add" {
+    if tree["expr"] == "BinOp"
+        && let Some(operator @ ("Add" | "Concat")) = inner[0]["op"].as_str()
+    {
         let offset = |span: &Json, name: &str| usize::try_from(span[name].as_u64()?).ok();
         let start = offset(&inner[1], "start_offset")?;
         let end = offset(&inner[1], "end_offset")?;
         let right = first_offset(&inner[0]["right"])?;
         // The operand's opening parenthesis is not part of it.
         let before = source.get(start..right)?.trim_end_matches(|each: char| each.is_whitespace() || each == '(');
-        let plus = start + before.strip_suffix('+')?.len();
-        edits.push(Edit { at: start, removed: 0, inserted: format!("{ADD}(") });
-        edits.push(Edit { at: plus, removed: 1, inserted: ",".to_owned() });
-        edits.push(Edit { at: end, removed: 0, inserted: ")".to_owned() });
+        let sign = start + before.strip_suffix(['+', '~'])?.len();
+        if operator == "Add" {
+            edits.push(Edit { at: start, removed: 0, inserted: format!("{ADD}(") });
+            edits.push(Edit { at: sign, removed: 1, inserted: ",".to_owned() });
+            edits.push(Edit { at: end, removed: 0, inserted: ")".to_owned() });
+        } else {
+            edits.push(Edit { at: sign, removed: 1, inserted: "~ '' ~".to_owned() });
+        }
     }
     match tree {
-        Json::Array(below) => below.iter().try_for_each(|below| find_additions(below, source, edits)),
-        Json::Object(below) => below.values().try_for_each(|below| find_additions(below, source, edits)),
+        Json::Array(below) => below.iter().try_for_each(|below| find_operators(below, source, edits)),
+        Json::Object(below) => below.values().try_for_each(|below| find_operators(below, source, edits)),
         _ => Some(()),
     }
 }
@@ -161,6 +169,8 @@ mod tests {
             (r#"{{ (t + t) + ("<b>" | safe) + t }}"#, format!("{ESCAPED}{ESCAPED}{safe}")),
             (r#"{{ "<b>" | safe ~ t }}"#, plain.clone()),
             (r#"{{ "<b>" | safe ~ t + t }}"#, format!("{plain}{text}")),
+            (r#"{{ "<" | safe ~ "b>" | safe + t }}"#, plain.clone()),
+            (r#"{{ ("<" | safe ~ ("b" | safe) ~ ">" | safe) | e }}"#, "&lt;b&gt;".to_owned()),
             (r#"{{ t | e + t | escape }}"#, format!("{ESCAPED}{ESCAPED}")),
             (r#"{{ t | safe + t | safe }}"#, format!("{text}{text}")),
             (r#"{{ " <b> " | safe | trim + t }}"#, safe.clone()),
@@ -178,12 +188,12 @@ mod tests {
             (r#"{{ [1, 2] | safe + t }}"#, format!("[1, 2]{ESCAPED}")),
             (r#"{{ "<b>" + t }}"#, plain.clone()),
         ] {
-            let source = with_additions(template.to_owned());
+            let source = with_python_operators(template.to_owned());
             let context = python::shown(context! { t => text });
             assert_eq!(environment().render_str(&source, context).unwrap(), python, "{template}: {source}");
         }
         for unknown in [r#"{{ "<b>" | safe + 1 }}"#, r#"{{ ("<b>" | safe).replace("b", t) }}"#] {
-            let source = with_additions(unknown.to_owned());
+            let source = with_python_operators(unknown.to_owned());
             environment().render_str(&source, context! { t => text }).unwrap_err();
         }
     }
@@ -191,7 +201,7 @@ mod tests {
     #[test]
     fn a_template_that_marks_nothing_stays_as_it_is() {
         let template = "{{ 'safe' + t }}{# | safe #}{% if";
-        assert_eq!(with_additions(template.to_owned()), template);
-        assert_eq!(with_additions(template[..16].to_owned()), template[..16]);
+        assert_eq!(with_python_operators(template.to_owned()), template);
+        assert_eq!(with_python_operators(template[..16].to_owned()), template[..16]);
     }
 }

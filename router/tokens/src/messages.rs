@@ -5,8 +5,8 @@
 //! this module. `tool_calls` get their arguments as an object, since clients send them as JSON in a string. Only the
 //! fields of [`Message`] reach a template.
 
-use minijinja::Value;
 use minijinja::value::ValueKind;
+use minijinja::{Value, context};
 use serde::Deserialize;
 
 use crate::content::ContentShape;
@@ -69,9 +69,7 @@ impl Message {
         let texts = self.texts()?;
         let content = match shape {
             ContentShape::Parts if role != "tool" => {
-                let part = |text: &str| -> Value {
-                    [("type", Value::from("text")), ("text", Value::from(text))].into_iter().collect()
-                };
+                let part = |text: &str| Value::from_pairs([("type", "text"), ("text", text)]);
                 texts.into_iter().map(part).collect()
             }
             _ => match texts[..] {
@@ -92,7 +90,7 @@ impl Message {
             fields.extend(self.tool_call_id.clone().map(|id| ("tool_call_id", id)));
         }
         fields.extend(self.name.clone().filter(|name| name.kind() == ValueKind::String).map(|name| ("name", name)));
-        Ok(fields.into_iter().collect())
+        Ok(Value::from_pairs(fields))
     }
 }
 
@@ -116,7 +114,7 @@ pub(crate) fn conversation(
         texts.push(message.texts()?.join("\n"));
     }
     texts.retain(|text| !text.is_empty());
-    let first = [("role", Value::from("system")), ("content", Value::from(texts.join("\n\n")))].into_iter().collect();
+    let first = Value::from_pairs([("role", "system"), ("content", &texts.join("\n\n"))]);
     let others =
         messages.iter().filter(|message| !is_system(message)).map(|message| message.shaped(&message.role, shape));
     std::iter::once(Ok(first)).chain(others).collect()
@@ -175,7 +173,7 @@ pub(crate) fn in_order(call: &Value) -> Value {
 /// The entries of a map with these keys, as far as they exist.
 fn picked(map: &Value, keys: &[&str]) -> Value {
     let found = keys.iter().map(|key| (*key, map.get_attr(key).unwrap_or_default()));
-    found.filter(|(_, value)| !value.is_undefined()).collect()
+    Value::from_pairs(found.filter(|(_, value)| !value.is_undefined()))
 }
 
 /// The tool call with its arguments as an object. Arguments that are not an object become an empty one.
@@ -188,7 +186,7 @@ fn tool_call(call: &Value) -> Value {
     };
     let arguments = match arguments.kind() {
         ValueKind::Map => arguments,
-        _ => Value::from_serialize(serde_json::Map::new()),
+        _ => context! {},
     };
     replace(call, "function", replace(&function, "arguments", arguments))
 }
@@ -201,5 +199,5 @@ fn replace(map: &Value, name: &str, value: Value) -> Value {
         Some((_, slot)) => *slot = value,
         None => fields.push((Value::from(name), value)),
     }
-    fields.into_iter().collect()
+    Value::from_pairs(fields)
 }

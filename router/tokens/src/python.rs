@@ -100,6 +100,12 @@ fn represent(value: &Value, text: &mut String) {
         text.push(brackets[1]);
     };
     match (value.kind(), value.as_str()) {
+        _ if value.is_tuple() => {
+            several(['(', ')'], &mut represent);
+            if value.len() == Some(1) {
+                text.insert(text.len() - 1, ',');
+            }
+        }
         (ValueKind::Seq | ValueKind::Iterable, _) => several(['[', ']'], &mut represent),
         (ValueKind::Map, _) => several(['{', '}'], &mut |key, text| {
             represent(key, text);

@@ -155,10 +155,9 @@ impl Item {
 
     fn call(self) -> Value {
         let function = [("name", Value::from(self.name)), ("arguments", self.arguments.unwrap_or_default())];
-        let function: Value = function.into_iter().collect();
-        [("id", Value::from(self.call_id)), ("function", function), ("type", Value::from("function"))]
-            .into_iter()
-            .collect()
+        let function = Value::from_pairs(function);
+        let id = Value::from(self.call_id);
+        Value::from_pairs([("id", id), ("function", function), ("type", Value::from("function"))])
     }
 }
 

@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
 
+use minijinja::value::Serde;
 use minijinja::{Environment, Error, Value, context};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 
 use crate::content::ContentShape;
 use crate::environment::{Raised, environment, plain};
-use crate::markup::with_additions;
+use crate::markup::with_python_operators;
 use crate::messages::conversation;
 use crate::request::Chat;
 use crate::{TokensError, integers, python};
@@ -65,7 +66,7 @@ impl ChatTemplates {
             templates.wants.insert(name.clone(), Wants { content: ContentShape::of(&source), developers, harmony });
             templates
                 .environment
-                .add_template_owned(name, with_additions(source))
+                .add_template_owned(name, with_python_operators(source))
                 .map_err(|error| TokensError::File { file: "chat_template", reason: format!("{error:#}") })?;
         }
         Ok(templates)
@@ -81,7 +82,7 @@ impl ChatTemplates {
         }
         let base = context! {
             messages => Value::from(conversation(&chat.messages, content, developers)?),
-            tools => chat.tools.as_ref().map(Value::from_serialize),
+            tools => Serde(&chat.tools),
             documents => chat.documents.clone(),
             add_generation_prompt => chat.add_generation_prompt,
         };
@@ -115,7 +116,9 @@ impl ChatTemplates {
 fn refuses_late_systems(source: &str) -> bool {
     let message = |role: &str| context! { role, content => "t" };
     let messages = ["system", "user", "system", "user"].map(message);
-    plain().render_str(source, context! { messages, add_generation_prompt => false }).is_err()
+    plain()
+        .render_str(source, context! { messages => Value::from_iter(messages), add_generation_prompt => false })
+        .is_err()
 }
 
 /// Templates by name. `chat_template` is a single template, or a list of named ones.

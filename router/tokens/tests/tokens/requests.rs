@@ -185,6 +185,10 @@ fn values_turn_into_text_as_in_python() {
         ("{{ text.rstrip() ~ '|' ~ text.lstrip() ~ '|' ~ text | trim }}", "\u{1c} a|a\n\u{1f}|a"),
         ("{{ 'a\n\nb\n' | indent(2) }}|{{ 'a\n' | indent(width=1, first=true, blank=true) }}", "a\n\n  b\n| a\n "),
         ("{{ 'a-b-c'.rsplit('-', 1) }}{{ 'abc'.removeprefix('a').removesuffix('c') }}", "['a-b', 'c']b"),
+        (
+            "{{ (1, list[2]) }} {{ ('a',) }} {{ () }} {{ list[3] | items | list }}",
+            r#"(1, 1e+16) ('a',) () [("it's", True)]"#,
+        ),
         ("{% set comma = joiner(',') %}{{ comma() }}a{{ comma() }}b", "a,b"),
         ("{% if true %}\r\na\r{% endif %}\r\n'\r\n'", "a\n'\n'"),
     ] {
