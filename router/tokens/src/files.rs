@@ -69,7 +69,9 @@ impl ModelFiles {
         tokenizer.with_truncation(None).map_err(|error| unusable(error.to_string()))?;
         let made = by_class(&tokenizer, config, model);
         let exception = exception.or(made.as_ref().err().copied());
-        let adapted = match adapt(&mut tokenizer, made.unwrap_or_default(), config) {
+        let is_adapted =
+            adapt(&mut tokenizer, made.unwrap_or_default(), config).map_err(|error| unusable(error.to_string()))?;
+        let adapted = match is_adapted {
             true => Cow::Owned(serde_json::to_string(&tokenizer).map_err(|error| unusable(error.to_string()))?),
             false => Cow::Borrowed(json.as_str()),
         };

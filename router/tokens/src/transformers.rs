@@ -58,7 +58,10 @@ pub(crate) fn by_class(file: &Tokenizer, config: &Json, model: &Json) -> Result<
 
 /// Replaces a tokenizer with the one that was made [by its class](by_class), and adds missing tokens. Returns whether
 /// the tokenizer has changed.
-pub(crate) fn adapt(tokenizer: &mut Tokenizer, made: Option<Tokenizer>, config: &Json) -> bool {
+///
+/// # Errors
+/// If the tokens cannot be added.
+pub(crate) fn adapt(tokenizer: &mut Tokenizer, made: Option<Tokenizer>, config: &Json) -> tokenizers::Result<bool> {
     let listed = config.get("added_tokens_decoder").cloned().unwrap_or_default();
     // In the order of their ids, since new tokens are numbered in the order in which they are added.
     let mut added: BTreeMap<u32, AddedToken> = serde_json::from_value(listed).unwrap_or_default();
@@ -69,8 +72,7 @@ pub(crate) fn adapt(tokenizer: &mut Tokenizer, made: Option<Tokenizer>, config: 
         }
         *tokenizer = made;
     }
-    let added: Vec<_> = added.into_values().collect();
-    tokenizer.add_tokens(&added) > 0 || is_made
+    Ok(tokenizer.add_tokens(added.into_values())? > 0 || is_made)
 }
 
 /// The class that reads a model's tokenizer: the one that the model names, unless `transformers` overrides it by the
@@ -131,7 +133,7 @@ fn make(file: &Tokenizer, class: &str, [normalizer, pre_tokenizer]: [Json; 2]) -
     }
     (model.unk_token, model.byte_fallback, model.ignore_merges) = (None, true, false);
     let mut made = Tokenizer::new(model);
-    made.with_normalizer(serde_json::from_value::<Option<NormalizerWrapper>>(normalizer).ok()?);
+    made.with_normalizer(serde_json::from_value::<Option<NormalizerWrapper>>(normalizer).ok()?).ok()?;
     made.with_pre_tokenizer(serde_json::from_value::<Option<PreTokenizerWrapper>>(pre_tokenizer).ok()?);
     made.with_post_processor(file.get_post_processor().filter(|_| class != "GPTNeoXTokenizer").cloned());
     made.with_decoder(file.get_decoder().cloned());

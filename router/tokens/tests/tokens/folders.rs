@@ -128,6 +128,30 @@ fn texts_are_split_by_the_class_that_reads_the_model() {
     }
 }
 
+/// Where `tokenizers` 1.0 differs from the engines' release: it normalises the first two texts, and refuses the last
+/// tokenizer (`docs/adr/0030`).
+#[test]
+fn texts_are_normalised_and_split_as_by_the_engines_release_of_tokenizers() {
+    let shipped = include_str!("../../../../weft/assets/sim-8b/tokenizer.json");
+    let class = |name: &str| json!({"tokenizer_class": name});
+    let with_prefix = json!({"tokenizer_class": "CohereTokenizer", "add_prefix_space": true});
+    let telugu = vec![159, 111, 246, 159, 112, 238, 159, 111, 123];
+    for (normalizer, config, model, text, ids) in [
+        (Value::Null, class("Qwen2Tokenizer"), "qwen3", "\u{c15}\u{c4d}\u{c3c}", telugu),
+        (json!({"type": "NFKC"}), class("PreTrainedTokenizerFast"), "llama", "\u{32ff}", vec![162, 236, 126]),
+        (Value::Null, with_prefix, "cohere", "a1", vec![3742, 3759]),
+    ] {
+        let mut tokenizer: Value = serde_json::from_str(shipped).unwrap();
+        tokenizer["normalizer"] = normalizer;
+        let folder = folder(&[
+            ("tokenizer.json", tokenizer),
+            ("tokenizer_config.json", config),
+            ("config.json", json!({"model_type": model})),
+        ]);
+        assert_eq!(ModelFiles::load(folder.path()).unwrap().encode(text).unwrap(), ids, "{model}");
+    }
+}
+
 #[test]
 fn tokens_and_templates_may_be_in_separate_files() {
     let newer = folder(&[
