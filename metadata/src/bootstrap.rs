@@ -17,8 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{InitializeError, RaftError};
-use openraft::{Raft, ServerState};
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{InitializeError, RaftError};
 use parking_lot::Mutex;
 use tracing::{error, info};
 use weft_transport::Fabric;
@@ -28,7 +29,7 @@ use crate::group_binding::GroupBinding;
 use crate::join::Join;
 use crate::raft::hello::{Hello, HelloReply, HelloRequest, LocalState, local_state};
 use crate::raft::network::target;
-use crate::raft::{DiskId, MemberNode, Types};
+use crate::raft::{DiskId, MemberNode, Raft};
 
 /// Pause between two rounds of questions, which is also the longest delay of a first start once the last member is up.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -57,7 +58,7 @@ pub(crate) struct Bootstrap {
     /// All configured members, including this one.
     pub(crate) members: ConfiguredMembers,
     pub(crate) fabric: Fabric,
-    pub(crate) raft: Raft<Types>,
+    pub(crate) raft: Raft,
     pub(crate) waiting: WaitingForGroup,
     /// Adds this member to a group that lacks it; `None` if only operators do.
     pub(crate) join: Option<Join>,
@@ -140,7 +141,7 @@ impl Bootstrap {
     }
 
     fn votes(&self) -> bool {
-        self.raft.metrics().borrow().membership_config.voter_ids().any(|id| id == self.me)
+        self.raft.metrics().borrow_watched().membership_config.voter_ids().any(|id| id == self.me)
     }
 
     /// A removed member is not notified of its removal, so it asks the others: once at the start, and whenever it may
@@ -156,7 +157,7 @@ impl Bootstrap {
                 let finding = find(self.binding.disk(), &answers);
                 let is_learner = finding == Finding::Expected && !self.votes();
                 // Only the leader's word counts: a member that was removed before this one still lists it.
-                let leader = self.raft.metrics().borrow().current_leader;
+                let leader = self.raft.metrics().borrow_watched().current_leader;
                 let of_leader = leader.and_then(|leader| *answers.get(&leader)?);
                 if self.leads() || self.votes() && of_leader.is_some_and(|one| one.yours == Some(self.binding.disk())) {
                     join = None;
@@ -181,14 +182,14 @@ impl Bootstrap {
     /// last leader until another one contacts it.
     fn may_be_left_out(&self) -> bool {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         metrics.current_leader.is_none() || metrics.state == ServerState::Learner
     }
 
     /// Whether this member leads. A leader ignores what others say: after a recovery, members of the old group may
     /// still know a group without it.
     fn leads(&self) -> bool {
-        self.raft.metrics().borrow().state == ServerState::Leader
+        self.raft.metrics().borrow_watched().state == ServerState::Leader
     }
 
     async fn act(&self, finding: &Finding) -> Result<(), String> {

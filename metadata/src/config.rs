@@ -70,7 +70,7 @@ pub struct Config {
 
 /// How soon a lost leader is replaced. Members consider a leader lost after `election_max` without a message, and then
 /// wait for between `election_min` and `election_max` before they start an election. With the defaults, this takes 0.95
-/// to 1.65 s in total.
+/// to 1.4 s in total.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftConfig {

@@ -8,12 +8,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{ClientWriteError, Fatal};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, Fatal};
+use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
-use openraft::{Raft, ServerState};
+use openraft::type_config::alias::OneshotReceiverOf;
+use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use prometheus::Histogram;
-use tokio::sync::{RwLock, oneshot};
+use tokio::sync::RwLock;
 use tokio::time::Instant;
 use weft_metadata_state::{Command, Outcome};
 use weft_types::LogTime;
@@ -21,7 +24,7 @@ use weft_types::LogTime;
 use self::last_heard::LastHeard;
 use crate::bootstrap::WaitingForGroup;
 use crate::machine::Machine;
-use crate::raft::{CommandBytes, RaftMetrics, Types};
+use crate::raft::{CommandBytes, Raft, RaftMetrics, Types};
 
 /// Maximum time that a proposer waits for its command to be committed. A leader that lost its majority never commits;
 /// by this time every client has given up and asks another member.
@@ -31,7 +34,7 @@ const COMMIT_WAIT_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct Group {
     pub(crate) me: u64,
-    pub(crate) raft: Raft<Types>,
+    pub(crate) raft: Raft,
     pub(crate) machine: Machine,
     /// Why this member does not take part in the group yet.
     pub(crate) waiting: WaitingForGroup,
@@ -50,7 +53,7 @@ pub(crate) struct Group {
 /// Why a command was not applied, or is not known to be applied.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum ProposeError {
-    /// The command was not applied: another member leads, or none does.
+    /// Another member leads, or none does. If this one led when the command came, the next leader may have it too.
     #[error("this member is not the leader")]
     NotLeader { leader: Option<SocketAddr> },
     /// It is unknown whether the command will be applied.
@@ -66,7 +69,7 @@ pub(crate) enum ProposeError {
 /// A command in flight. Its position in the log is fixed.
 #[derive(Debug)]
 pub(crate) struct Proposed {
-    result: oneshot::Receiver<ClientWriteResult<Types>>,
+    result: OneshotReceiverOf<Types, ClientWriteResult<Types>>,
     since: Instant,
     commit_seconds: Histogram,
 }
@@ -83,29 +86,32 @@ struct Clock {
 impl Group {
     pub(crate) fn new(
         me: u64,
-        raft: Raft<Types>,
+        raft: Raft,
         machine: Machine,
         waiting: WaitingForGroup,
         quorum_silence_max: Duration,
     ) -> Self {
         let clock = Clock { term: 0, anchor: LogTime::ZERO, since: Instant::now() };
         let clock = Arc::new(Mutex::new(clock));
-        let raft_heard = LastHeard::of(raft.metrics());
+        let raft_heard = LastHeard::of(raft.clone(), quorum_silence_max / 3);
         let leader_heard = LastHeard::now();
         Self { me, raft, machine, waiting, quorum_silence_max, raft_heard, leader_heard, clock, gate: Arc::default() }
     }
 
     /// The latest metrics published by openraft.
     pub(crate) fn metrics(&self) -> RaftMetrics {
-        self.raft.metrics().borrow().clone()
+        self.raft.metrics().borrow_watched().clone()
     }
 
     /// The term in which this member leads with the support of a majority; `None` if it does not. If it leads, it has
     /// applied an entry of this term, and so every entry that was acknowledged before.
     pub(crate) fn leadership(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let silence = Duration::from_millis(metrics.millis_since_quorum_ack?) + self.raft_heard.age();
+        let metrics = metrics.borrow_watched();
+        // Nobody acknowledges anything to the only voter.
+        let is_alone = metrics.membership_config.voter_ids().eq([self.me]);
+        let unacknowledged = if is_alone { Duration::ZERO } else { metrics.last_quorum_acked?.elapsed() };
+        let silence = unacknowledged.max(self.raft_heard.age());
         let leads = metrics.state == ServerState::Leader && silence <= self.quorum_silence_max;
         (leads && self.machine.read_view().term == metrics.current_term).then_some(metrics.current_term)
     }
@@ -114,7 +120,7 @@ impl Group {
     pub(crate) async fn votes(&self) {
         let votes = |metrics: &RaftMetrics| metrics.membership_config.voter_ids().any(|id| id == self.me);
         // An error means that Raft has stopped, since the member is closing.
-        let _ = self.raft.metrics().wait_for(votes).await;
+        let _ = self.raft.metrics().wait_until(votes).await;
     }
 
     /// Records a message from the leader that this member follows.
@@ -125,7 +131,7 @@ impl Group {
     /// The current leader, as far as this member knows. `None` during an election, if this member leads but lost its
     /// majority, if its Raft hangs, or if the leader no longer contacts it.
     pub(crate) fn leader(&self) -> Option<u64> {
-        let leader = self.raft.metrics().borrow().current_leader?;
+        let leader = self.raft.metrics().borrow_watched().current_leader?;
         if leader == self.me {
             return self.leadership().and(Some(leader));
         }
@@ -142,7 +148,7 @@ impl Group {
 
     /// Address of a member in the agreed membership.
     pub(crate) fn addr(&self, member: u64) -> Option<SocketAddr> {
-        self.raft.metrics().borrow().membership_config.membership().get_node(&member).map(|node| node.addr)
+        self.raft.metrics().borrow_watched().membership_config.membership().get_node(&member).map(|node| node.addr)
     }
 
     /// Stamps and proposes a command, and waits until it is applied here.
@@ -156,13 +162,14 @@ impl Group {
         let at = self.log_time();
         let since = Instant::now();
         let bytes = CommandBytes(command(at).encode().into());
-        let result = self.raft.client_write_ff(bytes).await.map_err(stopped)?;
+        let (responder, result) = ProgressResponder::complete_only();
+        self.raft.client_write_ff(bytes, Some(responder)).await.map_err(stopped)?;
         Ok(Proposed { result, since, commit_seconds: self.machine.metrics().commit_seconds.clone() })
     }
 
     /// Time stamp that a command would get now. Meaningful only while this member leads.
     pub(crate) fn log_time(&self) -> LogTime {
-        let term = self.raft.metrics().borrow().current_term;
+        let term = self.raft.metrics().borrow_watched().current_term;
         let applied = self.machine.read_view().log_time;
         self.clock.lock().stamp(term, applied, Instant::now())
     }
@@ -185,12 +192,10 @@ impl Proposed {
                 self.commit_seconds.observe(self.since.elapsed().as_secs_f64());
                 Ok(written.data.0.expect("a command gives an outcome"))
             }
-            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
+            Ok(Err(ClientWriteError::ForwardToLeader(forward) | ClientWriteError::LogEntryDiscarded(forward))) => {
                 Err(ProposeError::NotLeader { leader: forward.leader_node.map(|node| node.addr) })
             }
-            Ok(Err(error @ ClientWriteError::ChangeMembershipError(_))) => {
-                Err(ProposeError::Stopped(error.to_string()))
-            }
+            Ok(Err(error)) => Err(ProposeError::Stopped(error.to_string())),
             Err(_) => Err(ProposeError::Stopped("it dropped the command".to_owned())),
         }
     }
@@ -205,7 +210,7 @@ impl Clock {
     }
 }
 
-fn stopped(fatal: Fatal<u64>) -> ProposeError {
+fn stopped(fatal: Fatal<Types>) -> ProposeError {
     ProposeError::Stopped(fatal.to_string())
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::info;
@@ -136,7 +137,7 @@ fn voter(metrics: &RaftMetrics, id: u64) -> Result<MemberNode, TransferError> {
 /// Waits for a leader in a later term. `None`: there was none in time, or it is this member again.
 async fn next_leader(group: &Group, term: u64) -> Option<u64> {
     let mut metrics = group.raft.metrics();
-    let leads = metrics.wait_for(|metrics| metrics.current_term > term && metrics.current_leader.is_some());
+    let leads = metrics.wait_until(|metrics| metrics.current_term > term && metrics.current_leader.is_some());
     match tokio::time::timeout(WITHIN, leads).await {
         Ok(Ok(metrics)) => metrics.current_leader.filter(|leader| *leader != group.me),
         _ => None,
@@ -192,12 +193,12 @@ async fn caught_up(group: &Group, successor: u64) -> Result<(), TransferError> {
         // Commands submitted before the gate was closed may not be in the log yet. Raft answers this request after
         // them, so the next metrics include them.
         let asking = group.raft.with_raft_state(move |_| {
-            metrics.mark_unchanged();
+            drop(metrics.borrow_and_update());
             metrics
         });
         let mut metrics = asking.await.ok()?;
         metrics.changed().await.ok()?;
-        metrics.wait_for(|metrics| has_whole_log(metrics, successor)).await.ok().map(drop)
+        metrics.wait_until(|metrics| has_whole_log(metrics, successor)).await.ok().map(drop)
     };
     match tokio::time::timeout(WITHIN, there).await {
         Ok(Some(())) => Ok(()),

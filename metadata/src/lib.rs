@@ -19,9 +19,9 @@
 //! - **One port.** Raft and the service share the fabric's UDP port and the process's runtime: a member transfers no KV
 //!   data, so no bulk traffic delays Raft. Blocking work runs elsewhere: the log's writer on its own thread, snapshots
 //!   and disk reads on the blocking pool.
-//! - **Own leadership transfer.** openraft 0.9 has none; it is built from three of openraft's steps in the right order.
+//! - **Own leadership transfer.** Released members do not know openraft's; ours is three steps that Raft always allows.
 //!   Draining the leader costs a few syncs instead of an election.
-//! - **Early elections.** In openraft 0.9, a member that refuses a candidate because its own log is longer waits for
+//! - **Early elections.** In openraft, a member that refuses a candidate because its own log is longer waits for
 //!   its timeout, and often loses the election to that candidate's next, higher vote. Here it starts an election as
 //!   soon as it has refused (`raft/early_election.rs`).
 //!

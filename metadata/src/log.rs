@@ -12,10 +12,12 @@
 //! # Invariants
 //! - records are never overwritten: truncations and purges are records too, so a crash at any point leaves a prefix of
 //!   the requested operations;
-//! - an entry is readable as soon as `append` returns, and acknowledged only once it is durable;
+//! - an entry is durable when `append` returns, and acknowledged only then;
 //! - the runtime is never blocked: writes happen on the writer's thread, reads from disk on the blocking pool.
 //!
 //! # Design decisions
+//! - `append` waits for the disk, although openraft does not require it. A leader whose disk hangs therefore sends no
+//!   heartbeats and is replaced, and no member applies an entry that its own log may lose;
 //! - the commit index is a record of the log, written with the next batch, or when no batch follows for a while: it
 //!   costs no extra sync under load. While a member reads the log at start, it therefore knows which entries are
 //!   committed, and applies them as it reads them; the rest waits for a leader.
@@ -39,8 +41,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{AnyError, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{LogIdOptionExt, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
@@ -50,9 +52,8 @@ pub(crate) use self::recovery::Sink;
 use self::segment::Segment;
 use self::writer::{Request, Writer};
 use crate::error::StoreError;
-use crate::machine::snapshot::PendingSnapshots;
 use crate::metrics::Metrics;
-use crate::raft::{Entry, LogId, StorageError, Types, Vote};
+use crate::raft::{Entry, LogId, Types, Vote};
 use crate::runtime::blocking;
 use crate::volume::Volume;
 
@@ -91,8 +92,6 @@ pub(crate) struct LogStore {
     committed_at_start: Option<LogId>,
     hint: Arc<Mutex<Hint>>,
     disk_bytes: Arc<AtomicU64>,
-    /// Snapshots received from the leader. They must be in place before the entries that they cover are purged.
-    pub(crate) pending_snapshots: PendingSnapshots,
     requests: mpsc::Sender<Request>,
     /// Closed when the writer's thread ends.
     ended: watch::Receiver<()>,
@@ -105,14 +104,6 @@ impl LogStore {
         Self::open_into(volume, settings, metrics, &mut |_| Ok(()))
     }
 
-    /// Makes a member that led when it stopped stand for election again. openraft would let it continue in the same
-    /// term, where it could reuse the ids of entries that it had sent but not synced for other entries.
-    pub(crate) fn forget_leadership(&self, me: u64) {
-        let mut vote = self.vote.lock();
-        let led = vote.filter(|vote| vote.committed && vote.leader_id.node_id == me);
-        *vote = led.map(|vote| Vote::new(vote.leader_id.term, me)).or(*vote);
-    }
-
     /// Recovers the log from the volume and starts its writer. Entries known to be committed are passed to the sink as
     /// they are read. Blocks: call it off the runtime.
     pub(crate) fn open_into(
@@ -122,7 +113,7 @@ impl LogStore {
         sink: Sink<'_>,
     ) -> Result<Self, StoreError> {
         begin(&*volume, settings.segment_bytes)?;
-        let vote = vote::load(&*volume)?.filter(|vote| *vote != Vote::default());
+        let vote = vote::load(&*volume)?.filter(|vote| *vote != vote::none());
         let recovered = recovery::recover(&*volume, settings.tail_bytes_max, sink)?;
         info!(
             segments = recovered.segments.len(), entries = recovered.contents.entries(),
@@ -151,7 +142,6 @@ impl LogStore {
             committed_at_start: recovered.committed,
             hint: Arc::default(),
             disk_bytes,
-            pending_snapshots: PendingSnapshots::default(),
             requests,
             ended,
         };
@@ -239,14 +229,13 @@ impl LogStore {
         receiver.await.map_err(|_| writer_gone())?
     }
 
-    async fn read(&self, range: std::ops::Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
+    async fn read(&self, range: std::ops::Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let found = self.contents.lock().find(range, bytes_max);
         if found.iter().all(|found| matches!(found, FoundEntry::Entry(_))) {
             return Ok(found.into_iter().filter_map(FoundEntry::into_entry).collect());
         }
         let read = blocking(move || found.into_iter().map(load).collect::<io::Result<Vec<_>>>()).await;
-        let entries = read.map_err(io::Error::other).flatten();
-        entries.map_err(|error| StorageIOError::read_logs(AnyError::new(&error)).into())
+        read.map_err(io::Error::other).flatten()
     }
 }
 
@@ -257,11 +246,11 @@ fn begin(volume: &dyn Volume, segment_bytes: u64) -> Result<(), StoreError> {
     let numbers = segment::numbers(volume).map_err(|source| StoreError::io("list", volume.locate(""), source))?;
     match vote {
         None if numbers.is_empty() => {
-            vote::save(volume, &Vote::default())
+            vote::save(volume, &vote::none())
                 .map_err(|source| StoreError::io("write", volume.locate(vote::NAME), source))?;
         }
         None => return Err(StoreError::Missing { file: volume.locate(vote::NAME) }),
-        Some(vote) if numbers.is_empty() && vote != Vote::default() => {
+        Some(vote) if numbers.is_empty() && vote != vote::none() => {
             return Err(StoreError::Missing { file: volume.locate(&segment::name(1)) });
         }
         Some(_) if numbers.is_empty() => {}
@@ -310,7 +299,7 @@ impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(before) => before + 1,
@@ -324,19 +313,22 @@ impl RaftLogReader<Types> for LogStore {
         self.read(start..end, usize::MAX).await
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
-        // A deposed leader may purge entries that its replication has not read yet. The rest of the range would leave a
-        // gap, so nothing is sent; the follower gets the entries from the new leader.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        // If the first entries are purged, the rest of the range would leave a gap in the follower's log.
         let entries = self.read(start..end, REPLICATION_BYTES_MAX).await?;
         let complete = entries.first().is_none_or(|entry| entry.log_id.index == start);
         Ok(if complete { entries } else { Vec::new() })
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.vote())
     }
 }
 
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let contents = self.contents.lock();
         Ok(LogState { last_purged_log_id: contents.purged(), last_log_id: contents.last() })
     }
@@ -345,29 +337,23 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let saved = self.ask(|done| Request::Vote { vote: *vote, done }).await;
-        saved.map_err(|error| StorageIOError::write_vote(AnyError::error(error)))?;
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.ask(|done| Request::Vote { vote: *vote, done }).await?;
         *self.vote.lock() = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(*self.vote.lock())
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(upto) = committed else { return Ok(()) };
         self.hint.lock().committed = Some(upto);
-        let sent = self.requests.send(Request::Committed { upto }).await;
-        sent.map_err(|_| StorageIOError::write(AnyError::new(&writer_gone())).into())
+        self.requests.send(Request::Committed { upto }).await.map_err(|_| writer_gone())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.hint.lock().committed.or(self.committed_at_start))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -379,21 +365,21 @@ impl RaftLogStorage<Types> for LogStore {
                 contents.push(entry.clone());
             }
         }
-        let sent = self.requests.send(Request::Append { entries, done: callback }).await;
-        sent.map_err(|_| StorageIOError::write_logs(AnyError::new(&writer_gone())).into())
+        self.ask(|done| Request::Append { entries, done }).await?;
+        callback.io_completed(Ok(()));
+        Ok(())
     }
 
-    async fn truncate(&mut self, since: LogId) -> Result<(), StorageError> {
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        // The record names the first entry that it removes.
+        let Some(since) = self.contents.lock().first_from(last.next_index()) else { return Ok(()) };
         self.contents.lock().truncate(since.index);
-        let written = self.ask(|done| Request::Truncate { since, done }).await;
-        written.map_err(|error| StorageIOError::write_logs(AnyError::error(error)).into())
+        self.ask(|done| Request::Truncate { since, done }).await
     }
 
-    async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.contents.lock().purge(upto);
-        let snapshot = self.pending_snapshots.upto(upto);
-        let written = self.ask(|done| Request::Purge { upto, snapshot, done }).await;
-        written.map_err(|error| StorageIOError::write_logs(AnyError::error(error)).into())
+        self.ask(|done| Request::Purge { upto, done }).await
     }
 }
 

@@ -25,8 +25,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::SnapshotMetaOf;
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tracing::info;
@@ -36,10 +38,10 @@ use weft_types::IndexKey;
 
 use self::feed::Feed;
 use self::read_view::ReadView;
-use self::snapshot::{LoadedSnapshot, OnDisk, PendingSnapshot, SnapshotFile, Temporary};
+use self::snapshot::{LoadedSnapshot, OnDisk, SnapshotFile, Temporary};
 use crate::error::{StoreError, write_failed};
 use crate::metrics::Metrics;
-use crate::raft::{CommandBytes, Entry, LogId, Reply, SnapshotMeta, StorageError, StoredMembership, Types};
+use crate::raft::{CommandBytes, Entry, LogId, Reply, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::runtime::blocking;
 use crate::volume::{FileReader, FileWriter, TEMPORARY_SUFFIX, Volume};
 
@@ -256,27 +258,31 @@ impl Machine {
 }
 
 impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = SnapshotFile;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let state = self.0.state.read();
         Ok((state.applied, state.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Reply>, StorageError>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let applied = beside_the_worker(|| {
-            let mut replies = Vec::new();
-            for entry in entries {
+        // openraft has read all of them already.
+        let entries: Vec<_> = entries.try_collect().await?;
+        beside_the_worker(|| {
+            for (entry, responder) in entries {
                 let id = entry.log_id;
-                replies.push(self.apply_entry(entry, true).map_err(|error| (id, error))?);
+                let applied = self.apply_entry(entry, true);
+                let reply = applied.map_err(|error| io::Error::other(format!("entry {id}: {error}")))?;
+                if let Some(responder) = responder {
+                    responder.send(reply);
+                }
             }
-            Ok(replies)
-        });
-        applied.map_err(|(id, error): (LogId, CommandError)| StorageIOError::apply(id, AnyError::new(&error)).into())
+            Ok(())
+        })
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
@@ -285,25 +291,19 @@ impl RaftStateMachine<Types> for Machine {
         Builder { machine: self.clone(), frozen: Some(frozen) }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError> {
-        Ok(Box::new(SnapshotFile::none()))
-    }
-
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<SnapshotFile>) -> Result<(), StorageError> {
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, snapshot: SnapshotFile) -> io::Result<()> {
         let machine = self.clone();
-        let meta = meta.clone();
         let installing = blocking(move || {
-            let loaded = match *snapshot {
-                SnapshotFile { loaded: Some(loaded), .. } => loaded,
-                other => machine.copy(other)?,
+            let (on_disk, loaded) = match snapshot.loaded {
+                Some(loaded) => (snapshot.on_disk, loaded),
+                None => machine.copy(snapshot.on_disk)?,
             };
-            machine.install(meta, loaded).map_err(|error| error.to_string())
+            machine.install(on_disk, loaded)
         });
-        let installed = installing.await.unwrap_or_else(|error| Err(error.to_string()));
-        installed.map_err(|error| StorageIOError::write_snapshot(None, AnyError::error(error)).into())
+        installing.await.map_err(io::Error::other).flatten()
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let newest = self.0.snapshot.lock().clone();
         Ok(newest.map(Snapshot::from))
     }
@@ -320,10 +320,11 @@ impl Machine {
         drop(other);
     }
 
-    /// Installs a snapshot from the leader. It is durable when this returns, since openraft then answers the leader.
-    fn install(&self, meta: SnapshotMeta, loaded: LoadedSnapshot) -> io::Result<()> {
-        let LoadedSnapshot { pending, file, state: taken } = loaded;
-        pending.put_in_place().map_err(|error| self.write_failed(&error))?;
+    /// Installs a snapshot from the leader. It is durable when this returns, since openraft then purges the log.
+    fn install(&self, on_disk: OnDisk, loaded: LoadedSnapshot) -> io::Result<()> {
+        let LoadedSnapshot { temporary, state: taken } = loaded;
+        let placed = snapshot::put_in_place(&*self.0.volume, &temporary.name, &on_disk.meta);
+        placed.map_err(|error| self.write_failed(&error))?;
         let mut state = self.0.state.write();
         // The old state is large, so it is dropped after the lock is released.
         let _before = std::mem::replace(&mut *state, taken);
@@ -338,7 +339,7 @@ impl Machine {
             observer.jumped(state.index());
         }
         drop(state);
-        self.keep(OnDisk { meta, file });
+        self.keep(on_disk);
         Ok(())
     }
 
@@ -348,17 +349,15 @@ impl Machine {
 
     /// Copies a snapshot from elsewhere into this volume. Snapshots of other members are received by [`incoming`]
     /// instead.
-    fn copy(&self, from: SnapshotFile) -> Result<LoadedSnapshot, String> {
-        let text = |error: io::Error| error.to_string();
+    fn copy(&self, from: OnDisk) -> io::Result<(OnDisk, LoadedSnapshot)> {
         let volume = self.0.volume.clone();
         let temporary = Temporary { volume: volume.clone(), name: format!("copied{TEMPORARY_SUFFIX}") };
-        let from = from.file.ok_or("a snapshot without a file")?;
-        let file = volume.create(&temporary.name, 0).map_err(text)?;
+        let file = volume.create(&temporary.name, 0)?;
         let mut writer = FileWriter::new(file.clone());
-        io::copy(&mut FileReader::new(from).map_err(text)?, &mut writer).map_err(text)?;
-        writer.finish().map_err(text)?;
-        let (meta, state) = snapshot::read(FileReader::new(file.clone()).map_err(text)?)?;
-        Ok(LoadedSnapshot { pending: PendingSnapshot::new(meta, temporary), file, state })
+        io::copy(&mut FileReader::new(from.file)?, &mut writer)?;
+        writer.finish()?;
+        let (meta, state) = snapshot::read(FileReader::new(file.clone())?).map_err(io::Error::other)?;
+        Ok((OnDisk { meta, file }, LoadedSnapshot { temporary, state }))
     }
 }
 
@@ -379,7 +378,9 @@ pub(crate) struct Builder {
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
+    type SnapshotData = SnapshotFile;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let machine = self.machine.clone();
         let frozen = self.frozen.take();
         let building = blocking(move || {
@@ -392,8 +393,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
             machine.keep(saved.clone());
             Ok(Snapshot::from(saved))
         });
-        let built = building.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-        built.map_err(|error| StorageIOError::write_snapshot(None, AnyError::error(error)).into())
+        building.await.map_err(io::Error::other).flatten()
     }
 }
 
@@ -420,7 +420,7 @@ mod tests {
         let snapshot = machine.get_snapshot_builder().await.build_snapshot().await.unwrap_err();
         let vote = log.save_vote(&Vote::new(1, 1)).await.unwrap_err();
         for error in [snapshot.to_string(), vote.to_string()] {
-            assert!(error.contains(&format!(": cannot write to {path}/: ")), "{error}");
+            assert!(error.contains(&format!("cannot write to {path}/: ")), "{error}");
             assert!(error.contains("restore the data directory"), "{error}");
         }
         let full = write_failed("/data", &io::ErrorKind::StorageFull.into()).to_string();
@@ -436,6 +436,6 @@ mod tests {
         volume.remove(&snapshot::name(0)).unwrap();
         let found = machine.get_current_snapshot().await.unwrap().expect("it was written");
         assert_eq!(found.meta, built.meta);
-        snapshot::read(FileReader::new(found.snapshot.file.unwrap()).unwrap()).unwrap();
+        snapshot::read(FileReader::new(found.snapshot.on_disk.file).unwrap()).unwrap();
     }
 }

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{Raft, SnapshotPolicy};
+use openraft::SnapshotPolicy;
+use openraft::async_runtime::WatchReceiver;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -33,7 +34,7 @@ use crate::metrics::Metrics;
 use crate::new_group::staged;
 use crate::notes;
 use crate::raft::network::Network;
-use crate::raft::{hello, serve, transfer};
+use crate::raft::{Raft, hello, serve, transfer};
 use crate::service::absent_nodes::AbsentNodes;
 use crate::service::backup;
 use crate::service::liveness::Liveness;
@@ -201,8 +202,8 @@ impl Metadata {
     /// process should then exit, so that a supervisor or an operator notices.
     pub async fn failed(&self) -> String {
         let mut metrics = self.running.group.raft.metrics();
-        match metrics.wait_for(|metrics| metrics.running_state.is_err()).await {
-            Ok(metrics) => metrics.running_state.clone().map_or_else(|fatal| fatal.to_string(), |()| String::new()),
+        match metrics.wait_until(|metrics| metrics.running_state.is_err()).await {
+            Ok(metrics) => metrics.running_state.map_or_else(|fatal| fatal.to_string(), |()| String::new()),
             Err(_) => "Raft has stopped".to_owned(),
         }
     }
@@ -242,7 +243,6 @@ impl Running {
         let me = config.member.get();
         let members = ConfiguredMembers::new(config);
         let network = Network::new(me, binding.clone(), fabric.clone(), members.clone());
-        log.forget_leadership(me);
         let raft = Raft::new(me, raft_config(config)?, network, log.clone(), machine.clone()).await;
         let raft = raft.map_err(|error| BindError::Raft(error.to_string()))?;
         let waiting = WaitingForGroup::begin();
@@ -259,7 +259,7 @@ impl Running {
         tasks.spawn(closing.clone().run_until_cancelled_owned(following));
         let service = start_service(config, &group, joining, &log, metrics, &tasks, &closing);
         let routes = Routes::new().calls_max(CALLS_MAX).subscriptions_max(WATCHES_MAX);
-        let incoming = Incoming::new(volume, log.pending_snapshots.clone());
+        let incoming = Incoming::new(volume);
         let lease = config.raft.election_max;
         let routes = serve::routes(routes, &group, &binding, incoming, lease);
         let routes = notes::routes(hello::routes(routes, &group.raft, &binding), &group);
@@ -357,9 +357,12 @@ fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, BindError> {
         // An upper limit: `Maintenance` purges by size, see `snapshot.keep`.
         max_in_snapshot_log_to_keep: config.snapshot.entries,
         purge_batch_size: 1,
-        // Must exceed the number of entries that a snapshot may be behind. Otherwise a follower that installs one would
-        // still count as lagging.
-        replication_lag_threshold: 2 * config.snapshot.entries,
+        // Entries go to the followers once they are durable here, not only when no more commands are queued.
+        broadcast_submitted_on_append: Some(true),
+        // Released members have no message for it.
+        enable_pre_vote: Some(false),
+        // A leader that restarts may have a successor by then, which its election would depose.
+        enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
     raft.validate().map(Arc::new).map_err(|error| BindError::Raft(error.to_string()))

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::sync::Mutex;
 use tokio::task::JoinError;
 use tracing::{debug, info};
@@ -315,11 +317,21 @@ impl MembershipChanges {
     }
 
     async fn commit(&self, change: ChangeMembers<u64, MemberNode>, retain: bool) -> Result<(), Refused> {
-        use openraft::error::{ClientWriteError, RaftError};
-        let changing = self.group.raft.change_membership(change, retain);
+        let changing = async {
+            let written = self.group.raft.change_membership(change, retain).await?;
+            // The next step reads the metrics, which may be published after the answer. An error means that Raft has
+            // stopped.
+            let is_shown = |metrics: &RaftMetrics| *metrics.membership_config.log_id() >= Some(written.log_id);
+            let _ = self.group.raft.metrics().wait_until(is_shown).await;
+            Ok(())
+        };
         match tokio::time::timeout(COMMIT_WAIT_MAX, changing).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Err(Refused::NotLeader),
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(RaftError::APIError(
+                ClientWriteError::ForwardToLeader(_)
+                | ClientWriteError::LogEntryDiscarded(_)
+                | ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(_)),
+            ))) => Err(Refused::NotLeader),
             Ok(Err(error)) => because(error.to_string()),
             Err(_) => because(format!("not committed within {COMMIT_WAIT_MAX:?}: the group has no majority")),
         }

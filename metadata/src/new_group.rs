@@ -210,7 +210,7 @@ fn write_first_member(
     let id = log_id(term, me, state.index() + leap);
     let addr = config.addrs().find(|(id, _)| *id == config.member).map_or(config.fabric, |(_, addr)| addr);
     let nodes = BTreeMap::from([(me, MemberNode { addr, disk })]);
-    let membership = Membership::new(vec![BTreeSet::from([me])], nodes);
+    let membership = Membership::new(vec![BTreeSet::from([me])], nodes).expect("the voter has a node");
     state.applied = Some(id);
     state.membership = StoredMembership::new(Some(id), membership);
     state.directory.begin_new_group(rand::random_range(GENERATIONS));

@@ -8,7 +8,6 @@ mod early_election;
 #[cfg(test)]
 mod golden_test;
 pub(crate) mod hello;
-mod leader_lease;
 pub(crate) mod mirror;
 pub(crate) mod network;
 mod outgoing;
@@ -20,8 +19,10 @@ use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
+use openraft::type_config::alias;
 use weft_metadata_state::Outcome;
 
+use crate::machine::Machine;
 use crate::machine::snapshot::SnapshotFile;
 
 openraft::declare_raft_types!(
@@ -31,17 +32,25 @@ openraft::declare_raft_types!(
         R = Reply,
         Node = MemberNode,
         AsyncRuntime = crate::runtime::Runtime,
-        SnapshotData = SnapshotFile,
 );
 
-pub(crate) type Entry = openraft::Entry<Types>;
-pub(crate) type LogId = openraft::LogId<u64>;
-pub(crate) type Vote = openraft::Vote<u64>;
-pub(crate) type StorageError = openraft::StorageError<u64>;
+pub(crate) type Raft = openraft::Raft<Types, Machine>;
+pub(crate) type Entry = alias::EntryOf<Types>;
+pub(crate) type LogId = alias::LogIdOf<Types>;
+pub(crate) type Vote = alias::VoteOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, MemberNode>;
-pub(crate) type StoredMembership = openraft::StoredMembership<u64, MemberNode>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, MemberNode>;
-pub(crate) type RaftMetrics = openraft::RaftMetrics<u64, MemberNode>;
+pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
+pub(crate) type Snapshot = alias::SnapshotOf<Types, SnapshotFile>;
+pub(crate) type RaftMetrics = openraft::RaftMetrics<Types>;
+
+/// The head of a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct SnapshotMeta {
+    pub(crate) last_log_id: Option<LogId>,
+    pub(crate) last_membership: StoredMembership,
+    /// Tells apart files of the same state, which openraft does not.
+    pub(crate) snapshot_id: String,
+}
 
 /// Data about a member in the group's membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,7 +89,7 @@ impl fmt::Display for RaftGroupId {
     }
 }
 
-// Required by openraft; not used by this crate.
+/// A member that cannot be reached.
 impl Default for MemberNode {
     fn default() -> Self {
         Self { addr: (Ipv4Addr::UNSPECIFIED, 0).into(), disk: DiskId::default() }
@@ -98,11 +107,17 @@ pub(crate) struct Reply(pub(crate) Option<Outcome>);
 
 impl fmt::Debug for CommandBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for CommandBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "CommandBytes({} bytes)", self.0.len())
     }
 }
 
 /// Creates a log id from its parts.
 pub(crate) fn log_id(term: u64, leader: u64, index: u64) -> LogId {
-    LogId::new(openraft::CommittedLeaderId::new(term, leader), index)
+    LogId::new(alias::CommittedLeaderIdOf::<Types> { term, node_id: leader }, index)
 }

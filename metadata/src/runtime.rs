@@ -2,14 +2,18 @@
 //! (tests/sim), all work runs on one thread, with a clock that advances only while all tasks wait, and random numbers
 //! from a seed.
 
+mod ordered_watch;
+
+use std::convert::Infallible;
 use std::future::Future;
 use std::time::Duration;
 
-use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
+use openraft::{AsyncRuntime, OptionalSend};
+use openraft_rt_tokio::TokioRuntime;
 
-/// Tokio's runtime for openraft, with our own random numbers.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Runtime;
+/// Tokio's runtime for openraft, with our own random numbers and watch channel.
+#[derive(Debug)]
+pub(crate) struct Runtime(TokioRuntime);
 
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
@@ -19,9 +23,10 @@ impl AsyncRuntime for Runtime {
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = RaftRng;
-    type OneshotSender<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
-    type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
-    type OneshotReceiver<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
+    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Watch = ordered_watch::OrderedWatch;
+    type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
+    type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
@@ -55,11 +60,12 @@ impl AsyncRuntime for Runtime {
         RaftRng
     }
 
-    fn oneshot<T>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>)
-    where
-        T: OptionalSend,
-    {
-        TokioRuntime::oneshot()
+    fn new(threads: usize) -> Self {
+        Self(TokioRuntime::new(threads))
+    }
+
+    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
+        self.0.block_on(future)
     }
 }
 
@@ -99,24 +105,21 @@ pub(crate) fn random_bytes<const LEN: usize>() -> [u8; LEN] {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RaftRng;
 
-// openraft uses rand 0.8.
-impl rand_of_openraft::RngCore for RaftRng {
-    fn next_u32(&mut self) -> u32 {
-        (self.next_u64() >> 32) as u32
+impl rand::TryRng for RaftRng {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        Ok((random() >> 32) as u32)
     }
 
-    fn next_u64(&mut self) -> u64 {
-        random()
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        Ok(random())
     }
 
-    fn fill_bytes(&mut self, bytes: &mut [u8]) {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
         for some in bytes.chunks_mut(8) {
-            some.copy_from_slice(&self.next_u64().to_le_bytes()[..some.len()]);
+            some.copy_from_slice(&random().to_le_bytes()[..some.len()]);
         }
-    }
-
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), rand_of_openraft::Error> {
-        self.fill_bytes(bytes);
         Ok(())
     }
 }
@@ -170,5 +173,13 @@ pub(crate) mod simulated {
         let drawn = next_random().unwrap_or_default();
         let millis = if drawn.is_multiple_of(64) { drawn >> 32 & 63 } else { drawn >> 32 & 3 };
         tokio::time::sleep(Duration::from_millis(millis)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_runtime_passes_openrafts_suite() {
+        openraft::testing::runtime::Suite::<super::Runtime>::test_all();
     }
 }

@@ -14,6 +14,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::type_config::alias::EntryPayloadOf;
 use openraft::{EntryPayload, ServerState};
 use rand::RngExt;
 use weft_metadata_state::{Applied, Directory};
@@ -110,7 +111,12 @@ pub struct AppliedEntry<'a> {
 }
 
 impl<'a> AppliedEntry<'a> {
-    pub(crate) fn new(id: LogId, payload: &'a EntryPayload<Types>, applied: Option<&'a Applied>, at: LogTime) -> Self {
+    pub(crate) fn new(
+        id: LogId,
+        payload: &'a EntryPayloadOf<Types>,
+        applied: Option<&'a Applied>,
+        at: LogTime,
+    ) -> Self {
         let command = if let EntryPayload::Normal(CommandBytes(bytes)) = payload { &bytes[..] } else { &[] };
         Self { index: id.index, term: id.leader_id.term, leader: id.leader_id.node_id, command, applied, at }
     }

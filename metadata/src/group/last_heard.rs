@@ -1,14 +1,14 @@
-//! Tracks the time of the last sign of life. openraft's core publishes metrics at least once per tick, but none while
+//! Tracks the time of the last sign of life. openraft's core publishes metrics after each message, but none while
 //! it waits for a disk that hangs: without a time stamp, the last metrics would look current forever.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::raft::RaftMetrics;
+use crate::raft::Raft;
 
 /// A shared time stamp. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -20,13 +20,20 @@ impl LastHeard {
         Self(Arc::new(Mutex::new(Instant::now())))
     }
 
-    /// Starts at the current time, and is touched whenever openraft publishes metrics.
-    pub(super) fn of(mut metrics: watch::Receiver<RaftMetrics>) -> Self {
+    /// Starts at the current time, and is touched whenever openraft publishes metrics. An idle core publishes none, so it
+    /// gets a message after a silence of `idle_max`.
+    pub(super) fn of(raft: Raft, idle_max: Duration) -> Self {
         let last_heard = Self::now();
         let touched = last_heard.clone();
+        let mut metrics = raft.metrics();
         tokio::spawn(async move {
-            while metrics.changed().await.is_ok() {
-                touched.touch();
+            loop {
+                match tokio::time::timeout(idle_max, metrics.changed()).await {
+                    Ok(Ok(())) => touched.touch(),
+                    Ok(Err(_)) => return,
+                    // If Raft has stopped, the next round notices.
+                    Err(_) => drop(raft.with_raft_state(|_| ()).await),
+                }
             }
         });
         last_heard

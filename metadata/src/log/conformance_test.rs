@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use openraft::testing::{StoreBuilder, Suite};
-use openraft::{EntryPayload, RaftLogReader};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, RaftLogReader, StorageError};
 
 use super::{LogSettings, LogStore};
 use crate::machine::Machine;
 use crate::metrics::Metrics;
-use crate::raft::{Entry, StorageError, Types, log_id};
+use crate::raft::{Entry, Types, log_id};
 use crate::volume::{LocalVolume, Volume};
 
 struct OnDisk;
 
 impl StoreBuilder<Types, LogStore, Machine, tempfile::TempDir> for OnDisk {
-    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, Machine), StorageError> {
+    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, Machine), StorageError<Types>> {
         let folder = tempfile::tempdir().unwrap();
         let volume: Arc<dyn Volume> = Arc::new(LocalVolume::open(folder.path()).unwrap());
         let metrics = Metrics::register(&prometheus::Registry::new());
@@ -26,9 +26,9 @@ impl StoreBuilder<Types, LogStore, Machine, tempfile::TempDir> for OnDisk {
     }
 }
 
-#[test]
-fn the_store_passes_openrafts_suite() {
-    Suite::test_all(OnDisk).unwrap();
+#[tokio::test(flavor = "multi_thread")]
+async fn the_store_passes_openrafts_suite() {
+    Suite::test_all(OnDisk).await.unwrap();
 }
 
 #[tokio::test]

@@ -63,6 +63,11 @@ impl Contents {
         self.places.front().map(|place| place.id.index)
     }
 
+    /// Id of the first entry whose index is at least `index`.
+    pub(crate) fn first_from(&self, index: u64) -> Option<LogId> {
+        self.places.get(self.position(index).unwrap_or(0)).map(|place| place.id)
+    }
+
     /// Index that the next entry must have. `None`: the log is new, and takes any.
     pub(crate) fn next_index(&self) -> Option<u64> {
         self.last().map(|id| id.index + 1)

@@ -104,7 +104,7 @@ async fn sample() -> Arc<CrashVolume> {
     for index in 0..8 {
         log.blocking_append([entry_of(1, index)]).await.unwrap();
     }
-    log.truncate(log_id(1, 2, 6)).await.unwrap();
+    log.truncate_after(Some(log_id(1, 2, 5))).await.unwrap();
     log.blocking_append([6, 7, 8].map(|index| entry_of(2, index))).await.unwrap();
     log.purge(log_id(1, 2, 2)).await.unwrap();
     volume
@@ -156,17 +156,4 @@ async fn after_a_failed_sync_nothing_is_acknowledged() {
     assert!(log.save_vote(&Vote::new(1, 1)).await.is_err());
     volume.cut_power_after(100);
     assert!(log.save_vote(&Vote::new(1, 1)).await.is_err(), "the log stays failed though the device works again");
-}
-
-#[tokio::test]
-async fn a_leader_must_be_elected_again_after_a_restart() {
-    let volume = Arc::new(CrashVolume::default());
-    let mut log = open(&volume).unwrap();
-    log.save_vote(&Vote::new_committed(7, 2)).await.unwrap();
-    log.close().await;
-    let mut log = open(&volume).unwrap();
-    log.forget_leadership(1);
-    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new_committed(7, 2)), "another member's leadership stays");
-    log.forget_leadership(2);
-    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(7, 2)), "only the vote is left");
 }

@@ -179,7 +179,7 @@ fn mask_of(payload: &[u8]) -> u16 {
     let mut excluded = BTreeSet::new();
     let mut before = 0;
     let mut run = 0;
-    for word in payload.chunks_exact(ALIGN).map(|word| word64(word, 0)) {
+    for word in payload.as_chunks::<ALIGN>().0.iter().map(|word| word64(word, 0)) {
         run = if word == before { run + 1 } else { 1 };
         before = word;
         let repeated = word & 0xffff;

@@ -22,6 +22,11 @@ pub(crate) const NAME: &str = "vote";
 const MAGIC: &[u8; 8] = b"WEFTVOT1";
 const BYTES: usize = 32;
 
+/// The contents of the file before the first vote.
+pub(crate) fn none() -> Vote {
+    Vote::new(0, 0)
+}
+
 fn encode(vote: &Vote) -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
     bytes[..8].copy_from_slice(MAGIC);

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use openraft::storage::LogFlushed;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{error, info};
@@ -21,9 +20,8 @@ use super::record;
 use super::segment::{self, Segment};
 use super::vote;
 use crate::error::write_failed;
-use crate::machine::snapshot::PendingSnapshot;
 use crate::metrics::Metrics;
-use crate::raft::{Entry, LogId, Types, Vote};
+use crate::raft::{Entry, LogId, Vote};
 use crate::volume::Volume;
 
 /// Size at which a batch is written even if more requests are queued: a sync of 8 MiB takes about 10 ms, and the first
@@ -34,7 +32,7 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 pub(crate) enum Request {
     Append {
         entries: Vec<Entry>,
-        done: LogFlushed<Types>,
+        done: Done,
     },
     Truncate {
         since: LogId,
@@ -42,8 +40,6 @@ pub(crate) enum Request {
     },
     Purge {
         upto: LogId,
-        /// The snapshot that covers the purged entries, if it may not be in place yet.
-        snapshot: Option<Arc<PendingSnapshot>>,
         done: Done,
     },
     Vote {
@@ -60,11 +56,6 @@ pub(crate) enum Request {
 
 /// Notified once the request is durable, or with the error if it failed.
 pub(crate) type Done = oneshot::Sender<io::Result<()>>;
-
-enum Waiter {
-    Append(LogFlushed<Types>),
-    Other(Done),
-}
 
 pub(crate) struct Writer {
     pub(crate) volume: Arc<dyn Volume>,
@@ -138,11 +129,11 @@ impl Writer {
             self.failed = Some(format!("the log failed before: {cause}"));
         }
         for waiter in waiters {
-            waiter.notify(&result);
+            notify(waiter, &result);
         }
     }
 
-    fn serve(&mut self, group: Vec<Request>) -> (Vec<Waiter>, io::Result<()>) {
+    fn serve(&mut self, group: Vec<Request>) -> (Vec<Done>, io::Result<()>) {
         let mut waiters = Vec::with_capacity(group.len());
         let mut result = Ok(());
         let mut purged = None;
@@ -178,10 +169,7 @@ impl Writer {
                 self.batch.last = record::put_truncate(&mut self.batch.bytes, self.next_batch, *since);
                 Ok(())
             }
-            Request::Purge { upto, snapshot, .. } => {
-                if let Some(snapshot) = snapshot {
-                    snapshot.put_in_place()?;
-                }
+            Request::Purge { upto, .. } => {
                 self.make_room(record::record_bytes(record::PURGE_BYTES))?;
                 let kept = self.kept_after(*upto);
                 self.batch.last = record::put_purge(&mut self.batch.bytes, self.next_batch, *upto, kept);
@@ -278,26 +266,21 @@ impl Writer {
     }
 }
 
-impl Waiter {
-    fn notify(self, result: &io::Result<()>) {
-        let result = match result {
-            Ok(()) => Ok(()),
-            Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
-        };
-        match self {
-            Self::Append(done) => done.log_io_completed(result),
-            // The receiver may have been dropped together with its runtime.
-            Self::Other(done) => drop(done.send(result)),
-        }
-    }
+fn notify(waiter: Done, result: &io::Result<()>) {
+    let result = match result {
+        Ok(()) => Ok(()),
+        Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+    };
+    // The receiver may have been dropped together with its runtime.
+    drop(waiter.send(result));
 }
 
-fn waiter(request: Request) -> Option<Waiter> {
+fn waiter(request: Request) -> Option<Done> {
     match request {
-        Request::Append { done, .. } => Some(Waiter::Append(done)),
-        Request::Truncate { done, .. } | Request::Purge { done, .. } | Request::Vote { done, .. } => {
-            Some(Waiter::Other(done))
-        }
+        Request::Append { done, .. }
+        | Request::Truncate { done, .. }
+        | Request::Purge { done, .. }
+        | Request::Vote { done, .. } => Some(done),
         Request::Committed { .. } | Request::Settle => None,
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tracing::{info, warn};
 
-use super::snapshot::{self, LoadedSnapshot, PendingSnapshot, PendingSnapshots, SnapshotFile, Temporary};
+use super::snapshot::{self, LoadedSnapshot, OnDisk, SnapshotFile, Temporary};
 use crate::raft::SnapshotMeta;
 use crate::runtime::blocking;
 use crate::volume::{FileReader, TEMPORARY_SUFFIX, Volume, VolumeFile};
@@ -20,8 +20,6 @@ use crate::volume::{FileReader, TEMPORARY_SUFFIX, Volume, VolumeFile};
 #[derive(Debug)]
 pub(crate) struct Incoming {
     volume: Arc<dyn Volume>,
-    /// Shared with the log: see [`PendingSnapshot`].
-    pending_snapshots: PendingSnapshots,
     partial: Arc<Mutex<Option<Partial>>>,
     /// Number of the next temporary file. Each snapshot gets its own, since one that is being installed keeps its file
     /// while the next is received.
@@ -55,12 +53,12 @@ pub(crate) enum Taken {
     /// Continue at this offset.
     Next(u64),
     /// It was the last piece, and the snapshot is valid.
-    Whole(SnapshotMeta, Box<SnapshotFile>),
+    Whole(Box<SnapshotFile>),
 }
 
 impl Incoming {
-    pub(crate) fn new(volume: Arc<dyn Volume>, pending_snapshots: PendingSnapshots) -> Self {
-        Self { volume, pending_snapshots, partial: Arc::default(), named: AtomicU64::new(0) }
+    pub(crate) fn new(volume: Arc<dyn Volume>) -> Self {
+        Self { volume, partial: Arc::default(), named: AtomicU64::new(0) }
     }
 
     /// Receives a piece. Fails if the snapshot cannot be used.
@@ -110,10 +108,9 @@ impl Incoming {
         if meta != partial.meta {
             return Err("its head does not match the leader's announcement".to_owned());
         }
-        let pending = PendingSnapshot::new(partial.meta, partial.temporary);
-        self.pending_snapshots.add(&pending);
-        let loaded = Some(LoadedSnapshot { pending, file: partial.file.clone(), state });
-        Ok(Taken::Whole(meta, Box::new(SnapshotFile { file: Some(partial.file), loaded })))
+        let on_disk = OnDisk { meta, file: partial.file };
+        let loaded = Some(LoadedSnapshot { temporary: partial.temporary, state });
+        Ok(Taken::Whole(Box::new(SnapshotFile { on_disk, loaded })))
     }
 }
 
@@ -125,11 +122,10 @@ impl Partial {
 
 #[cfg(test)]
 mod tests {
-    use openraft::storage::{RaftLogStorage, RaftStateMachine};
+    use openraft::storage::RaftStateMachine;
     use openraft::{EntryPayload, RaftSnapshotBuilder};
 
     use super::*;
-    use crate::log::{LogSettings, LogStore};
     use crate::machine::Machine;
     use crate::metrics::Metrics;
     use crate::raft::{Entry, log_id};
@@ -137,7 +133,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_piece_is_kept_even_if_the_leader_gives_up() {
-        let incoming = Arc::new(Incoming::new(Arc::new(CrashVolume::default()), PendingSnapshots::default()));
+        let incoming = Arc::new(Incoming::new(Arc::new(CrashVolume::default())));
         let piece = |data: &[u8]| Piece { meta: SnapshotMeta::default(), bytes: 9, offset: 0, data: data.to_vec() };
         tokio::select! {
             biased;
@@ -148,28 +144,25 @@ mod tests {
         assert!(matches!(taken, Ok(Taken::Next(3))), "{taken:?}");
     }
 
-    /// openraft purges the log while the snapshot is still waiting to be installed.
+    /// openraft then purges the log, and a member without a snapshot could not start again.
     #[tokio::test]
-    async fn a_log_is_purged_only_after_its_snapshot_is_in_place() {
+    async fn a_snapshot_is_in_place_once_it_is_installed() {
         let metrics = || Metrics::register(&prometheus::Registry::new());
         let mut leader = Machine::open(Arc::new(CrashVolume::default()), metrics()).unwrap();
-        let last = log_id(1, 1, 7);
-        leader.apply([Entry { log_id: last, payload: EntryPayload::Blank }]).await.unwrap();
+        let entry = Entry { log_id: log_id(1, 1, 7), payload: EntryPayload::Blank };
+        leader.apply(futures_util::stream::iter([Ok((entry, None))])).await.unwrap();
         let built = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
-        let file = built.snapshot.file.unwrap();
+        let OnDisk { meta, file } = built.snapshot.on_disk;
         let mut data = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
         file.read_at(0, &mut data).unwrap();
 
         let volume = Arc::new(CrashVolume::default());
         let mut follower = Machine::open(volume.clone(), metrics()).unwrap();
-        let settings = LogSettings { segment_bytes: 4096, tail_bytes_max: 256 };
-        let mut log = LogStore::open(volume.clone(), settings, metrics()).unwrap();
-        let incoming = Arc::new(Incoming::new(volume.clone(), log.pending_snapshots.clone()));
-        let piece = Piece { meta: built.meta, bytes: data.len() as u64, offset: 0, data };
-        let Ok(Taken::Whole(meta, file)) = incoming.take(piece).await else { panic!("it came in one piece") };
-        log.purge(last).await.unwrap();
+        let incoming = Arc::new(Incoming::new(volume.clone()));
+        let piece = Piece { meta, bytes: data.len() as u64, offset: 0, data };
+        let Ok(Taken::Whole(file)) = incoming.take(piece).await else { panic!("it came in one piece") };
+        follower.install_snapshot(&built.meta, *file).await.unwrap();
         assert_eq!(snapshot::indices(&*volume).unwrap(), [7]);
-        follower.install_snapshot(&meta, file).await.unwrap();
         assert_eq!(follower.snapshot_index(), Some(7));
     }
 }

@@ -7,14 +7,12 @@
 //!  │          │ u32  │ n bytes │ u32  │ to the end of the file                   │
 //!  └──────────┴──────┴─────────┴──────┴──────────────────────────────────────────┘
 //! ```
-//! The CRC is a CRC-32C over everything before it. The metadata is what openraft needs: the last log id and the
-//! membership. The same bytes are sent to members that install the snapshot, and written to backups.
+//! The CRC is a CRC-32C over everything before it. The metadata is the last log id, the membership, and an id of the
+//! file. The same bytes are sent to members that install the snapshot, and written to backups.
 
 use std::io::{self, Read, Write};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use openraft::Snapshot;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use weft_metadata_state::Directory;
 use weft_types::codec;
@@ -22,7 +20,7 @@ use weft_types::codec;
 use super::{FrozenState, State};
 use crate::error::StoreError;
 use crate::raft::mirror::{LogIdMirror, StoredMembershipMirror};
-use crate::raft::{LogId, SnapshotMeta, StoredMembership, Types};
+use crate::raft::{LogId, Snapshot, SnapshotMeta, StoredMembership};
 use crate::volume::{FileReader, FileWriter, Volume, VolumeFile, temporary_name};
 
 const MAGIC: &[u8; 8] = b"WEFTSNP2";
@@ -59,8 +57,7 @@ impl From<MetaMirror> for SnapshotMeta {
 /// A snapshot as openraft passes it around: a file, and its loaded state if it came from the leader.
 #[derive(Debug)]
 pub(crate) struct SnapshotFile {
-    /// May be read for any length of time: a newer snapshot removes its name, not its contents.
-    pub(crate) file: Option<Arc<dyn VolumeFile>>,
+    pub(crate) on_disk: OnDisk,
     pub(crate) loaded: Option<LoadedSnapshot>,
 }
 
@@ -69,30 +66,17 @@ pub(crate) struct SnapshotFile {
 pub(crate) struct OnDisk {
     /// Last log id and membership that it covers.
     pub(crate) meta: SnapshotMeta,
+    /// May be read for any length of time: a newer snapshot removes its name, not its contents.
     pub(crate) file: Arc<dyn VolumeFile>,
 }
 
-/// A snapshot from the leader, checked and read into memory.
+/// A snapshot from the leader, checked and read into memory. Its file is durable, but has a temporary name until it is
+/// installed. Only then does openraft purge the log that it covers.
 #[derive(Debug)]
 pub(crate) struct LoadedSnapshot {
-    pub(crate) pending: Arc<PendingSnapshot>,
-    pub(crate) file: Arc<dyn VolumeFile>,
+    pub(crate) temporary: Temporary,
     pub(crate) state: State,
 }
-
-/// A snapshot from the leader that is complete and durable, but still has a temporary name. It is renamed when it is
-/// installed or when the log that it covers is purged, whichever comes first: openraft starts both at the same time,
-/// and a member whose log is purged without a snapshot could not start again.
-#[derive(Debug)]
-pub(crate) struct PendingSnapshot {
-    meta: SnapshotMeta,
-    temporary: Temporary,
-    in_place: Mutex<bool>,
-}
-
-/// Snapshots that are not installed yet. Clones share the list.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PendingSnapshots(Arc<Mutex<Vec<Weak<PendingSnapshot>>>>);
 
 /// A file under a temporary name, removed when this is dropped unless it was renamed.
 #[derive(Debug)]
@@ -108,50 +92,16 @@ impl Drop for Temporary {
     }
 }
 
-impl PendingSnapshot {
-    pub(crate) fn new(meta: SnapshotMeta, temporary: Temporary) -> Arc<Self> {
-        Arc::new(Self { meta, temporary, in_place: Mutex::new(false) })
-    }
-
-    /// Renames the snapshot to its final name, unless that is done already. Durable when this returns.
-    pub(crate) fn put_in_place(&self) -> io::Result<()> {
-        let mut in_place = self.in_place.lock();
-        if !*in_place {
-            put_in_place(&*self.temporary.volume, &self.temporary.name, &self.meta)?;
-            *in_place = true;
-        }
-        Ok(())
+impl From<SnapshotFile> for Snapshot {
+    fn from(snapshot: SnapshotFile) -> Self {
+        let SnapshotMeta { last_log_id, last_membership, .. } = snapshot.on_disk.meta.clone();
+        Self { meta: openraft::SnapshotMeta { last_log_id, last_membership }, snapshot }
     }
 }
 
-impl PendingSnapshots {
-    pub(crate) fn add(&self, pending: &Arc<PendingSnapshot>) {
-        let mut pending_snapshots = self.0.lock();
-        pending_snapshots.retain(|known| known.strong_count() > 0);
-        pending_snapshots.push(Arc::downgrade(pending));
-    }
-
-    /// The pending snapshot whose last entry is `last`.
-    pub(crate) fn upto(&self, last: LogId) -> Option<Arc<PendingSnapshot>> {
-        let pending_snapshots = self.0.lock();
-        pending_snapshots.iter().filter_map(Weak::upgrade).find(|pending| pending.meta.last_log_id == Some(last))
-    }
-}
-
-impl SnapshotFile {
-    pub(crate) fn of(file: Arc<dyn VolumeFile>) -> Self {
-        Self { file: Some(file), loaded: None }
-    }
-
-    /// An empty placeholder, for when openraft requires a snapshot that it does not read.
-    pub(crate) fn none() -> Self {
-        Self { file: None, loaded: None }
-    }
-}
-
-impl From<OnDisk> for Snapshot<Types> {
-    fn from(OnDisk { meta, file }: OnDisk) -> Self {
-        Self { meta, snapshot: Box::new(SnapshotFile::of(file)) }
+impl From<OnDisk> for Snapshot {
+    fn from(on_disk: OnDisk) -> Self {
+        SnapshotFile { on_disk, loaded: None }.into()
     }
 }
 
@@ -180,7 +130,7 @@ pub(crate) fn indices(volume: &dyn Volume) -> io::Result<Vec<u64>> {
 /// Metadata of a new snapshot, with a unique id. Members encode the same state as different bytes, so a transfer that
 /// one member began must not be continued by another.
 pub(crate) fn meta(applied: Option<LogId>, membership: StoredMembership) -> SnapshotMeta {
-    let position = applied.map_or_else(|| "empty".to_owned(), |id| id.to_string());
+    let position = applied.map_or_else(|| "empty".to_owned(), |id| format!("{}-{}", id.leader_id, id.index));
     let name: u64 = crate::runtime::random();
     SnapshotMeta { last_log_id: applied, last_membership: membership, snapshot_id: format!("{position}-{name:016x}") }
 }
@@ -209,7 +159,7 @@ pub(crate) fn save(volume: &dyn Volume, state: FrozenState) -> io::Result<(OnDis
 }
 
 /// Renames a complete and durable snapshot to its final name, then removes older ones.
-fn put_in_place(volume: &dyn Volume, temporary: &str, meta: &SnapshotMeta) -> io::Result<()> {
+pub(super) fn put_in_place(volume: &dyn Volume, temporary: &str, meta: &SnapshotMeta) -> io::Result<()> {
     let index = index_of(meta);
     volume.rename(temporary, &name(index))?;
     volume.sync()?;

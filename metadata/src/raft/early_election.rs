@@ -10,25 +10,26 @@
 
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{VoteRequest, VoteResponse};
-use openraft::{Raft, ServerState};
+use openraft::{Instant, ServerState};
 use tracing::{info, warn};
 
 use super::transfer::raise_vote;
-use super::{Types, Vote};
+use super::{Raft, Types};
 
 /// Starts an election if `answer` refused `request` because of its shorter log, and the leader's lease has expired.
 pub(super) async fn call_if_ahead(
-    raft: &Raft<Types>,
-    request: VoteRequest<u64>,
-    answer: &VoteResponse<u64>,
+    raft: &Raft,
+    request: VoteRequest<Types>,
+    answer: &VoteResponse<Types>,
     leader_lease: Duration,
 ) {
     if !has_less(&request, answer) {
         return;
     }
     // openraft does not renew a leader's own lease.
-    if raft.metrics().borrow().state == ServerState::Leader {
+    if raft.metrics().borrow_watched().state == ServerState::Leader {
         return;
     }
     let silence = raft.with_raft_state(|state| state.vote_last_modified().map(|heard| heard.elapsed())).await;
@@ -37,8 +38,8 @@ pub(super) async fn call_if_ahead(
     }
     // The election is one term above the candidate's: within a term, the higher id wins whatever the logs.
     let standing = async {
-        raise_vote(raft, Vote::new(request.vote.leader_id.term, request.vote.leader_id.node_id)).await?;
-        raft.trigger().elect().await.map_err(|error| error.to_string())
+        raise_vote(raft, answer.vote, request.vote).await?;
+        raft.trigger().elect(false).await.map_err(|error| error.to_string())
     };
     match standing.await {
         Ok(()) => {
@@ -52,14 +53,14 @@ pub(super) async fn call_if_ahead(
 }
 
 /// Whether the candidate was refused because of its shorter log, although its vote is higher than the one known here.
-fn has_less(request: &VoteRequest<u64>, answer: &VoteResponse<u64>) -> bool {
+fn has_less(request: &VoteRequest<Types>, answer: &VoteResponse<Types>) -> bool {
     !answer.vote_granted && request.vote > answer.vote && answer.last_log_id > request.last_log_id
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::log_id;
+    use crate::raft::{Vote, log_id};
 
     #[test]
     fn only_a_candidate_in_a_higher_term_with_a_shorter_log_causes_an_election() {

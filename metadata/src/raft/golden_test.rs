@@ -76,7 +76,7 @@ fn vote() {
 #[test]
 fn install_snapshot() {
     let node = MemberNode { addr: "127.0.0.1:7400".parse().unwrap(), disk: TO };
-    let membership = Membership::new(vec![[1].into()], std::collections::BTreeMap::from([(1, node)]));
+    let membership = Membership::new(vec![[1].into()], std::collections::BTreeMap::from([(1, node)])).unwrap();
     let meta = SnapshotMeta {
         last_log_id: Some(last()),
         last_membership: StoredMembership::new(Some(last()), membership),

@@ -1,14 +1,14 @@
 //! The query that members send each other outside of Raft, method 4: is there a group already, and what is your data
 //! directory?
 
-use openraft::Raft;
-use openraft::error::Fatal;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
 use serde::{Deserialize, Serialize};
 use weft_metadata_state::Command;
 use weft_transport::{Refusal, RefusalCode, Routes};
 use weft_types::{Role, control_message, methods};
 
-use super::{DiskId, RaftGroupId, Types};
+use super::{DiskId, Raft, RaftGroupId, Types};
 use crate::group_binding::GroupBinding;
 
 methods! {
@@ -50,13 +50,13 @@ pub(crate) struct LocalState {
 
 /// State of this member. A log that it has just received may not be in the metrics yet; `voted` is true in this case
 /// too.
-pub(crate) async fn local_state(raft: &Raft<Types>) -> Result<LocalState, Fatal<u64>> {
-    let formed = raft.metrics().borrow().last_log_index.is_some();
+pub(crate) async fn local_state(raft: &Raft) -> Result<LocalState, Fatal<Types>> {
+    let formed = raft.metrics().borrow_watched().last_log_index.is_some();
     Ok(LocalState { formed, voted: formed || raft.is_initialized().await? })
 }
 
 /// Adds method 4.
-pub(crate) fn routes(routes: Routes, raft: &Raft<Types>, binding: &GroupBinding) -> Routes {
+pub(crate) fn routes(routes: Routes, raft: &Raft, binding: &GroupBinding) -> Routes {
     let raft = raft.clone();
     let binding = binding.clone();
     routes.rpc::<Hello, _, _>(&[Role::Metadata], move |peer, _| {
@@ -68,7 +68,7 @@ pub(crate) fn routes(routes: Routes, raft: &Raft<Types>, binding: &GroupBinding)
                 state.map_err(|error| Refusal::new(RefusalCode::Failed, error.to_string()))?;
             let caller = peer.name.as_str().parse::<u64>().ok();
             let metrics = raft.metrics();
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             let node = caller.and_then(|id| metrics.membership_config.membership().get_node(&id));
             let disk = binding.disk();
             let group = binding.group();

@@ -85,7 +85,11 @@ impl From<MembershipMirror> for Membership {
         for (member, mirror) in membership.members {
             nodes.insert(member, MemberNode { addr: mirror.addr, disk: DiskId(mirror.disk) });
         }
-        Self::new(membership.voters, nodes)
+        // No member writes a voter without a node.
+        for voter in membership.voters.iter().flatten() {
+            nodes.entry(*voter).or_default();
+        }
+        Self::new(membership.voters, nodes).expect("each voter has a node")
     }
 }
 

@@ -6,12 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openraft::error::{
-    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Timeout, Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
+use openraft::OptionalSend;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::{OptionalSend, Snapshot};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -19,12 +17,13 @@ use weft_transport::{CallError, Fabric, Target};
 use weft_types::rpc::Method;
 use weft_types::{Name, Role};
 
-use super::append::{self, AppendResult, Delivery};
+use super::append::{self, Sent};
 use super::outgoing::{self, Sending};
 use super::wire::{self, VoteMessage};
-use super::{DiskId, MemberNode, RaftGroupId, Types};
+use super::{DiskId, MemberNode, RaftGroupId, Snapshot, Types};
 use crate::configured_members::ConfiguredMembers;
 use crate::group_binding::GroupBinding;
+use crate::machine::snapshot::SnapshotFile;
 
 /// Pause before an unreachable peer is contacted again. It is shorter than an election timeout, so that the leader
 /// contacts a member that came back before the member starts an election.
@@ -73,14 +72,14 @@ pub(crate) struct Peer {
     /// is right.
     other: Option<Target>,
     reachability: Arc<Reachability>,
-    /// State of sending snapshots to the peer. openraft uses the same client for them as long as this member leads and
-    /// the membership does not change.
+    /// State of sending a snapshot to the peer. openraft uses the same client for all attempts.
     pub(super) sending: Sending,
-    pub(super) delivery: Delivery,
+    /// Whether the last entries did not arrive in time; see [`append`].
+    pub(super) needs_delivery: bool,
 }
 
-/// Whether a peer can be reached, and at which address. Shared by all clients of the peer, since openraft creates a new
-/// one for each vote.
+/// Whether a peer can be reached, and at which address. Shared by all clients of the peer, since openraft has one for
+/// entries, one for heartbeats, and a new one for each vote and snapshot.
 #[derive(Debug, Default)]
 struct Reachability {
     /// Set while the peer does not answer. A long outage is logged once, and its end too.
@@ -89,8 +88,7 @@ struct Reachability {
     elsewhere: AtomicBool,
 }
 
-/// A call in flight. If it is dropped without an answer, the next call goes to the other address. This happens on drop
-/// because openraft drops a vote request when it times out.
+/// A call in flight. If it is dropped without an answer, the next call goes to the other address.
 struct CallAttempt<'a> {
     reachability: &'a Reachability,
     /// Whether this call goes to the configured address.
@@ -139,7 +137,7 @@ impl RaftNetworkFactory<Types> for Network {
             other: configured,
             reachability,
             sending: Sending::default(),
-            delivery: Delivery::default(),
+            needs_delivery: false,
         }
     }
 }
@@ -170,27 +168,26 @@ impl Peer {
         answer
     }
 
-    /// A call that can run beside others, at the address where the peer answered last. Its failure is no outage.
-    pub(super) fn call_detached<M: Method>(
+    /// A call that may take long, at the address where the peer answered last. Its failure is no outage.
+    pub(super) async fn call_slowly<M: Method>(
         &self,
-        request: M::Request,
+        request: &M::Request,
         within: Duration,
-    ) -> impl Future<Output = Result<M::Response, CallError>> + use<M> {
-        let fabric = self.fabric.clone();
-        let target = self.target(self.reachability.elsewhere.load(Ordering::Relaxed)).clone();
-        async move { fabric.call::<M>(&target, &request, within).await }
+    ) -> Result<M::Response, CallError> {
+        let target = self.target(self.reachability.elsewhere.load(Ordering::Relaxed));
+        self.fabric.call::<M>(target, request, within).await
     }
 
     fn target(&self, elsewhere: bool) -> &Target {
         self.other.as_ref().filter(|_| elsewhere).unwrap_or(&self.target)
     }
 
-    pub(super) async fn ask<M: Method, E: std::error::Error>(
+    pub(super) async fn ask<M: Method>(
         &self,
         request: &M::Request,
         kind: RPCTypes,
         option: &RPCOption,
-    ) -> Result<M::Response, RPCError<u64, MemberNode, E>> {
+    ) -> Result<M::Response, RPCError<Types>> {
         self.call::<M>(request, option).await.map_err(|error| match error {
             CallError::Connect { .. } => Unreachable::new(&error).into(),
             CallError::Deadline { after, .. } => {
@@ -232,32 +229,35 @@ impl Reachability {
     }
 }
 
-impl RaftNetwork<Types> for Peer {
-    async fn append_entries(&mut self, request: AppendEntriesRequest<Types>, option: RPCOption) -> AppendResult {
+// Without `pre_vote` and `transfer_leader`, for which released members have no message.
+impl RaftNetworkV2<Types> for Peer {
+    type SnapshotData = SnapshotFile;
+
+    async fn append_entries(&mut self, request: AppendEntriesRequest<Types>, option: RPCOption) -> Sent {
         append::send(self, request, &option).await
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
+        request: VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RPCError<u64, MemberNode, RaftError<u64>>> {
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let message = VoteMessage::new(self.disk, self.group(), &request);
-        self.ask::<wire::Vote, _>(&message, RPCTypes::Vote, &option).await.map(Into::into)
+        self.ask::<wire::Vote>(&message, RPCTypes::Vote, &option).await.map(Into::into)
     }
 
     async fn full_snapshot(
         &mut self,
         vote: super::Vote,
-        snapshot: Snapshot<Types>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         outgoing::send(self, vote, snapshot, cancel).await
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE)))
     }
 }
 

@@ -3,20 +3,22 @@
 
 use std::time::Duration;
 
-use openraft::error::{Fatal, NetworkError, ReplicationClosed, StreamingError};
+use openraft::StorageError;
+use openraft::errors::{NetworkError, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
 use openraft::raft::SnapshotResponse;
-use openraft::{AnyError, Snapshot, StorageIOError};
+use openraft::type_config::TypeConfigExt;
 use tracing::{info, warn};
 use weft_transport::{CallError, RefusalCode};
 
 use super::network::Peer;
 use super::wire::{InstallSnapshot, SNAPSHOT_CHUNK_BYTES, SnapshotMessage, SnapshotReply};
-use super::{Types, Vote};
+use super::{Snapshot, Types, Vote};
+use crate::machine::snapshot::OnDisk;
 use crate::runtime::blocking;
 
-/// Number of consecutive failures after which the transfer returns an error. openraft then starts again at its next
-/// heartbeat, with the newest snapshot at that time.
+/// Number of consecutive failures after which the transfer returns an error. openraft then starts again, with
+/// the newest snapshot at that time.
 const FAILURES_MAX: u32 = 5;
 
 /// Pause after a failure, multiplied by the number of consecutive failures: time to re-establish a lost connection.
@@ -32,7 +34,7 @@ const PIECE_WITHIN: Duration = Duration::from_secs(5);
 /// the last piece.
 const READ_IN_BYTES: u64 = 32 << 20;
 
-pub(crate) type SendError = StreamingError<Types, Fatal<u64>>;
+pub(crate) type SendError = StreamingError<Types>;
 
 /// State of sending snapshots to a member. openraft retries forever, so only changes of this state are logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -56,9 +58,9 @@ impl Sending {
 pub(crate) async fn send(
     peer: &mut Peer,
     vote: Vote,
-    snapshot: Snapshot<Types>,
+    snapshot: Snapshot,
     cancel: impl Future<Output = ReplicationClosed>,
-) -> Result<SnapshotResponse<u64>, SendError> {
+) -> Result<SnapshotResponse<Types>, SendError> {
     tokio::select! {
         biased;
         closed = cancel => Err(closed.into()),
@@ -66,10 +68,9 @@ pub(crate) async fn send(
     }
 }
 
-async fn send_all(peer: &mut Peer, vote: Vote, snapshot: Snapshot<Types>) -> Result<SnapshotResponse<u64>, SendError> {
+async fn send_all(peer: &mut Peer, vote: Vote, snapshot: Snapshot) -> Result<SnapshotResponse<Types>, SendError> {
     let unreadable = |error: std::io::Error| SendError::from(storage_error(&error));
-    let Snapshot { meta, snapshot } = snapshot;
-    let file = snapshot.file.ok_or_else(|| unreadable(std::io::Error::other("a snapshot without a file")))?;
+    let OnDisk { meta, file } = snapshot.snapshot.on_disk;
     let bytes = file.len().map_err(unreadable)?;
     if peer.sending == Sending::Well {
         info!(to = peer.id, snapshot = meta.snapshot_id, bytes, "sending a snapshot");
@@ -97,7 +98,7 @@ async fn send_all(peer: &mut Peer, vote: Vote, snapshot: Snapshot<Types>) -> Res
             }
             Ok(SnapshotReply::Next(next)) => {
                 let reason = format!("member {} wants byte {next} of a snapshot of {bytes}", peer.id);
-                return Err(NetworkError::new(&AnyError::error(reason)).into());
+                return Err(NetworkError::from_string(reason).into());
             }
             Err(error) => {
                 failures += 1;
@@ -138,8 +139,8 @@ fn answer_within(bytes: u64, last: bool) -> Duration {
     PIECE_WITHIN + Duration::from_secs(if last { bytes / READ_IN_BYTES } else { 0 })
 }
 
-fn storage_error(error: &std::io::Error) -> super::StorageError {
-    StorageIOError::read_snapshot(None, AnyError::new(error)).into()
+fn storage_error(error: &std::io::Error) -> StorageError<Types> {
+    StorageError::read_snapshot(None, Types::err_from_error(error))
 }
 
 #[cfg(test)]

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::Snapshot;
-use openraft::raft::{AppendEntriesResponse, VoteRequest};
+use openraft::raft::{AppendError, VoteRequest};
 use weft_transport::{Peer, Refusal, RefusalCode, Routes};
 use weft_types::Role;
 
 use super::Vote as RaftVote;
 use super::early_election::call_if_ahead;
-use super::leader_lease::refusal;
 use super::wire::{
     AppendEntries, AppendMessage, AppendReply, InstallSnapshot, SnapshotMessage, SnapshotReply, Vote, VoteMessage,
     VoteReply,
@@ -54,7 +52,7 @@ impl Serving {
         check_sender(&peer, &message.request.vote)?;
         self.binding.check(message.to, message.group).await?;
         let answer = self.group.raft.append_entries(message.request).await.map_err(failed)?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.group.record_leader_contact();
         }
         Ok(answer.into())
@@ -63,9 +61,6 @@ impl Serving {
     async fn vote(self: Arc<Self>, peer: Peer, message: VoteMessage) -> Result<VoteReply, Refusal> {
         check_sender(&peer, &message.vote.into())?;
         self.binding.check(message.to, message.group).await?;
-        if let Some(refused) = refusal(&self.group.raft, self.leader_lease).await.map_err(failed)? {
-            return Ok(refused.into());
-        }
         let request = VoteRequest::from(message);
         let answer = self.group.raft.vote(request.clone()).await.map_err(failed)?;
         // Runs in its own task, because the candidate drops its call when it learns of a higher vote.
@@ -87,9 +82,8 @@ impl Serving {
         let SnapshotMessage { vote, meta, bytes, offset, data, .. } = message;
         match Arc::clone(&self.incoming).take(Piece { meta, bytes, offset, data }).await.map_err(failed)? {
             Taken::Next(offset) => Ok(SnapshotReply::Next(offset)),
-            Taken::Whole(meta, file) => {
-                let snapshot = Snapshot { meta, snapshot: file };
-                let response = self.group.raft.install_full_snapshot(vote, snapshot).await.map_err(failed)?;
+            Taken::Whole(file) => {
+                let response = self.group.raft.install_full_snapshot(vote, (*file).into()).await.map_err(failed)?;
                 Ok(SnapshotReply::Done(response.vote.into()))
             }
         }

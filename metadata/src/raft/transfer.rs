@@ -1,4 +1,5 @@
-//! The steps of a leadership transfer, which openraft 0.9 lacks: methods 5 and 6, and their effect on Raft.
+//! The steps of a leadership transfer: methods 5 and 6, and their effect on Raft. openraft's own transfer needs messages
+//! that released members do not know.
 //!
 //! ```text
 //!  leader of term T ── StepAside(T, successor) ──► the other voters: their vote becomes (T+1, successor), which is not
@@ -12,16 +13,15 @@
 //! A successor that has just started may already be a candidate of term T+1, refused by members that still had contact
 //! with the leader. It gets the message all the same, and starts the next election, which the others grant.
 
-use openraft::{Raft, Snapshot, SnapshotMeta};
+use openraft::raft::VoteRequest;
 use serde::{Deserialize, Serialize};
 use weft_transport::{Peer, Refusal, RefusalCode, Routes};
 use weft_types::{Role, control_message, methods};
 
 use super::mirror::VoteMirror;
 use super::serve::{check_sender, failed};
-use super::{DiskId, Types, Vote};
+use super::{DiskId, Raft, Vote, log_id};
 use crate::group_binding::GroupBinding;
-use crate::machine::snapshot::SnapshotFile;
 
 methods! {
     /// Tells a voter to adopt the successor's future vote.
@@ -45,7 +45,7 @@ pub(crate) struct TransferReply;
 control_message!(TransferMessage, TransferReply);
 
 /// Adds methods 5 and 6.
-pub(crate) fn routes(routes: Routes, raft: &Raft<Types>, binding: &GroupBinding) -> Routes {
+pub(crate) fn routes(routes: Routes, raft: &Raft, binding: &GroupBinding) -> Routes {
     let aside = raft.clone();
     let over = raft.clone();
     let [to_go, to_come] = std::array::from_fn(|_| binding.clone());
@@ -64,32 +64,30 @@ pub(crate) fn routes(routes: Routes, raft: &Raft<Types>, binding: &GroupBinding)
             let binding = to_come.clone();
             async move {
                 check(&raft, &peer, message, &binding).await?;
-                raft.trigger().elect().await.map_err(failed)?;
+                raft.trigger().elect(false).await.map_err(failed)?;
                 Ok(TransferReply)
             }
         })
 }
 
 /// Raises a member's vote to the one that the successor will request.
-pub(crate) async fn step_aside(raft: &Raft<Types>, vote: Vote, successor: u64) -> Result<(), String> {
-    raise_vote(raft, Vote::new(vote.leader_id.term + 1, successor)).await
+pub(crate) async fn step_aside(raft: &Raft, vote: Vote, successor: u64) -> Result<(), String> {
+    raise_vote(raft, vote, Vote::new(vote.leader_id.term + 1, successor)).await
 }
 
-/// Raises a member's vote without any other effect. openraft adopts the vote of every request from a leader; installing
-/// an empty snapshot is the only such request that does nothing else.
-pub(super) async fn raise_vote(raft: &Raft<Types>, vote: Vote) -> Result<(), String> {
-    let nothing = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(SnapshotFile::none()) };
-    raft.install_full_snapshot(vote, nothing).await.map(drop).map_err(|error| error.to_string())
+/// Raises a member's vote to `to`, unless it is higher already, or a leader other than that of `from` has a lease.
+///
+/// The member asks itself for that vote, in the name of a candidate with the longest possible log. Nobody counts the
+/// answer: when the real candidate asks, its log is compared as always.
+pub(super) async fn raise_vote(raft: &Raft, from: Vote, to: Vote) -> Result<(), String> {
+    let longest = log_id(u64::MAX, u64::MAX, u64::MAX);
+    let request = VoteRequest { vote: to, last_log_id: Some(longest), leadership_transfer_from: Some(from) };
+    raft.vote(request).await.map(drop).map_err(|error| error.to_string())
 }
 
 /// Checks that the sender is the leader that this member follows, or followed until the same successor became a
 /// candidate.
-async fn check(
-    raft: &Raft<Types>,
-    peer: &Peer,
-    message: TransferMessage,
-    binding: &GroupBinding,
-) -> Result<Vote, Refusal> {
+async fn check(raft: &Raft, peer: &Peer, message: TransferMessage, binding: &GroupBinding) -> Result<Vote, Refusal> {
     let vote: Vote = message.vote.into();
     check_sender(peer, &vote)?;
     binding.check_disk(message.to)?;

@@ -13,7 +13,7 @@
 //! ```
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use serde::{Deserialize, Serialize};
 use weft_types::codec::{self, DecodeError};
 use weft_types::rpc::Message;
@@ -62,7 +62,8 @@ struct AppendHead {
     entries: u32,
 }
 
-/// An [`AppendEntriesResponse`] as a message.
+/// An [`AppendResult`] as a message. A member accepts all entries of a request or none, so it never sends
+/// `PartialSuccess`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum AppendReply {
     Success,
@@ -218,47 +219,35 @@ fn malformed(kind: &'static str, reason: &str) -> DecodeError {
     DecodeError::Malformed { kind, reason: reason.to_owned() }
 }
 
-impl From<AppendEntriesResponse<u64>> for AppendReply {
-    fn from(response: AppendEntriesResponse<u64>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(upto) => Self::PartialSuccess(upto.map(Into::into)),
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
-        }
-    }
-}
-
-impl From<AppendReply> for AppendEntriesResponse<u64> {
-    fn from(reply: AppendReply) -> Self {
-        match reply {
-            AppendReply::Success => Self::Success,
-            AppendReply::PartialSuccess(upto) => Self::PartialSuccess(upto.map(Into::into)),
-            AppendReply::Conflict => Self::Conflict,
-            AppendReply::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl From<AppendResult<Types>> for AppendReply {
+    fn from(result: AppendResult<Types>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
 
 impl VoteMessage {
-    pub(crate) fn new(to: DiskId, group: RaftGroupId, request: &VoteRequest<u64>) -> Self {
+    pub(crate) fn new(to: DiskId, group: RaftGroupId, request: &VoteRequest<Types>) -> Self {
         Self { to, group, vote: request.vote.into(), last: request.last_log_id.map(Into::into) }
     }
 }
 
-impl From<VoteMessage> for VoteRequest<u64> {
+impl From<VoteMessage> for VoteRequest<Types> {
     fn from(message: VoteMessage) -> Self {
         Self::new(message.vote.into(), message.last.map(Into::into))
     }
 }
 
-impl From<VoteResponse<u64>> for VoteReply {
-    fn from(response: VoteResponse<u64>) -> Self {
+impl From<VoteResponse<Types>> for VoteReply {
+    fn from(response: VoteResponse<Types>) -> Self {
         Self { vote: response.vote.into(), granted: response.vote_granted, last: response.last_log_id.map(Into::into) }
     }
 }
 
-impl From<VoteReply> for VoteResponse<u64> {
+impl From<VoteReply> for VoteResponse<Types> {
     fn from(reply: VoteReply) -> Self {
         let vote: super::Vote = reply.vote.into();
         Self::new(vote, reply.last.map(Into::into), reply.granted)

@@ -40,8 +40,7 @@ pub(crate) fn status(group: &Group, log: &LogStore) -> StatusResponse {
         leader_addr: group.leader_addr(),
         term: raft.current_term,
         last_log: raft.last_log_index.unwrap_or(0),
-        // openraft does not expose the committed index, but it applies entries as soon as it knows that they are
-        // committed.
+        // openraft applies entries as soon as it knows that they are committed.
         committed: raft.last_applied.map_or(0, |id| id.index).max(state.index()),
         applied: state.index(),
         snapshot: raft.snapshot.map(|id| id.index),

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use weft_index::ReportAck;
+use weft_types::Role;
 
 use crate::cluster::{Cluster, keys, stored};
 
@@ -40,6 +41,21 @@ async fn a_group_that_was_killed_whole_comes_back_with_everything() {
     for member in 1..=3 {
         node.wait_for(member, &keys(31)).await;
     }
+}
+
+/// In the same term, it could give the id of an entry that it has lost to another entry.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_must_be_elected_again_after_a_restart() {
+    let mut cluster = Cluster::start(|_| {}).await;
+    let leader = cluster.leader().await;
+    let admin = cluster.caller(Role::Admin, "operator");
+    let term = admin.status(leader).await.unwrap().term;
+    for member in 1..=3 {
+        cluster.kill(member).await;
+    }
+    cluster.run(leader).await;
+    // Nobody else runs, so only an election of its own raises the term.
+    cluster.wait_until(leader, |cluster| cluster.metric(leader, "weft_metadata_term") > term as f64).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

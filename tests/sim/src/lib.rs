@@ -13,6 +13,7 @@
 //! There is one thread, and the clock only advances when all tasks wait. Every random number comes from the seed
 //! (openraft's election timeouts, the client's jitter, the device's pauses, network faults and the history). Nothing
 //! depends on the order of a hash map, and `select!` never picks at random between branches that are ready together.
+//! openraft's tasks wake up in a fixed order (`metadata/src/runtime/ordered_watch.rs`).
 //! `tests/sim/replays.rs` compares two runs of a seed.
 //!
 //! `docs/simulation.md` says how to run and replay it.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use openraft::RaftLogReader;
-use openraft::storage::RaftLogStorage;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 

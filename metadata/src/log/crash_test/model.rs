@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use openraft::{EntryPayload, RaftLogReader};
+use openraft::{EntryPayload, LogIdOptionExt, RaftLogReader};
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
@@ -23,7 +23,8 @@ pub(super) struct Model {
 pub(super) enum Step {
     Vote(Vote),
     Append(Vec<Entry>),
-    Truncate(LogId),
+    /// Removes the entries after this one.
+    Truncate(Option<LogId>),
     Purge(LogId),
 }
 
@@ -65,7 +66,7 @@ impl Model {
                     model.entries.insert(entry.log_id.index, (entry.log_id, command.0.clone()));
                 }
             }
-            Step::Truncate(since) => drop(model.entries.split_off(&since.index)),
+            Step::Truncate(last) => drop(model.entries.split_off(&last.next_index())),
             Step::Purge(upto) => {
                 model.entries = model.entries.split_off(&(upto.index + 1));
                 model.purged = Some(*upto);
@@ -89,7 +90,10 @@ impl Model {
         let first = self.purged.map_or(0, |id| id.index + 1);
         match random.random_range(0..10) {
             0 => Step::Vote(Vote::new(term, random.random_range(1..4))),
-            1 if next > first + 1 => Step::Truncate(self.entries[&random.random_range(first..next)].0),
+            1 if next > first + 1 => {
+                let kept = self.entries.range(..random.random_range(first..next)).next_back();
+                Step::Truncate(kept.map(|(_, (id, _))| *id).or(self.purged))
+            }
             2 if next > first + 1 => Step::Purge(self.entries[&random.random_range(first..next)].0),
             3 if random.random_bool(0.2) => Step::Purge(log_id(term, 1, next + 3)),
             _ => Step::Append((next..next + 3).map(|index| entry(term, index, random)).collect()),
@@ -112,7 +116,7 @@ pub(super) async fn perform(log: &mut LogStore, step: &Step) -> bool {
     match step.clone() {
         Step::Vote(vote) => log.save_vote(&vote).await.is_ok(),
         Step::Append(entries) => log.blocking_append(entries).await.is_ok(),
-        Step::Truncate(since) => log.truncate(since).await.is_ok(),
+        Step::Truncate(last) => log.truncate_after(last).await.is_ok(),
         Step::Purge(upto) => log.purge(upto).await.is_ok(),
     }
 }
