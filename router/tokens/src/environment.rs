@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use chrono::Local;
 use chrono::format::StrftimeItems;
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{Kwargs, from_args};
+use minijinja::value::{Kwargs, ValueKind, from_args};
 use minijinja::{Environment, Error, ErrorKind, State, Value};
 use minijinja_contrib::{globals, pycompat};
 
@@ -48,6 +48,10 @@ pub(crate) fn environment() -> Environment<'static> {
     environment.set_formatter(|out, _, value| Ok(out.write_str(&python::text(value))?));
     // In Python, None is not iterable.
     environment.add_test("iterable", |value: &Value| !value.is_none() && value.try_iter().is_ok());
+    // In Jinja, whatever has a length and items is a sequence.
+    environment.add_test("sequence", |value: &Value| {
+        matches!(value.kind(), ValueKind::Seq | ValueKind::String | ValueKind::Map | ValueKind::Undefined)
+    });
     environment.add_function(markup::ADD, markup::add);
     environment.add_function("joiner", globals::joiner);
     environment.add_function("strftime_now", strftime_now);

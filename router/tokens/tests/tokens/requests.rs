@@ -170,6 +170,7 @@ fn values_turn_into_text_as_in_python() {
     let body = json!({"messages": messages, "chat_template_kwargs": variables});
     for (template, text) in [
         ("{{ list | trim }}", r#"['a', None, 1e+16, {"it's": True}]"#),
+        ("{% for one in list + [list] %}{{ one is sequence }} {% endfor %}", "True False False True True "),
         ("{{ list ~ 1 }}", r#"['a', None, 1e+16, {"it's": True}]1"#),
         ("{{ [list, none] | join(' ') }}", r#"['a', None, 1e+16, {"it's": True}] None"#),
         ("{{ list | upper }}", r#"['A', NONE, 1E+16, {"IT'S": TRUE}]"#),
