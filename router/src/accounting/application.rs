@@ -45,7 +45,8 @@ mod tests {
     fn an_application_has_a_short_name_without_versions_or_secrets() {
         let sources = ["x-title", "api-key", "user-agent"].map(HeaderName::from_static);
         let name = |header: &'static str, value: &str| {
-            of(&sources, &HeaderMap::from_iter([(HeaderName::from_static(header), value.parse().unwrap())])).to_string()
+            let value = value.as_bytes().try_into().unwrap();
+            of(&sources, &HeaderMap::from_iter([(HeaderName::from_static(header), value)])).to_string()
         };
         let agents = ["codex_cli_rs/0.98.0 (Linux)", "OpenAI/Python 2.1.0", "ai-sdk/openai/v3.0", ""];
         assert_eq!(

@@ -80,8 +80,8 @@ fn every_crate_inherits_the_lints() {
     for file in weft_tidy::files() {
         if file.file_name().is_some_and(|name| name == "Cargo.toml") && file != Path::new("Cargo.toml") {
             let manifest: toml::Table = fs::read_to_string(weft_tidy::root().join(&file)).unwrap().parse().unwrap();
-            if manifest.contains_key("workspace") {
-                // A separate workspace cannot inherit lints.
+            if manifest.contains_key("workspace") || file.starts_with("tests/features") {
+                // A separate workspace cannot inherit lints. weft-features has no code, and has to allow one.
                 continue;
             }
             let inherits = manifest.get("lints").and_then(|lints| lints.get("workspace")) == Some(&true.into());
