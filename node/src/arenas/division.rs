@@ -29,7 +29,6 @@ use weft_attach::{Geometry, GeometryError, Region, RegionError};
 use weft_store::{Arena, BudgetError, MemoryShare};
 use weft_types::{ByteSize, Contract, ContractId};
 
-use super::memory::free;
 use super::{ArenaError, Arenas, Entry};
 use crate::selection::Selection;
 
@@ -155,7 +154,7 @@ impl Arenas {
         self.making.try_lock().is_none_or(|division| !division.leaving.is_empty())
     }
 
-    /// Frees the arenas that nobody has any more, or begins to if they have blocks.
+    /// Begins to free the arenas that nobody has any more.
     pub(super) fn free_released(self: &Arc<Self>, division: &mut Division) {
         let is_leaving = !division.leaving.is_empty();
         division.resized.retain(|_, (_, since)| {
@@ -168,8 +167,8 @@ impl Arenas {
         for arena in division.leaving.extract_if(.., |arena| Arc::strong_count(arena) == 1 && !arena.region().is_kept())
         {
             let next = division.resized.get(&arena.contract().id()).map_or(0, |(bytes, _)| *bytes);
-            let has_blocks = arena.tier().held().complete > 0;
-            if has_blocks { self.bequeath(arena, next) } else { free(arena) }
+            // Also one without blocks: if it were freed in the background, blocks of others would make room meanwhile.
+            self.bequeath(arena, next);
         }
     }
 

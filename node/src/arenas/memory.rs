@@ -1,4 +1,4 @@
-//! Allocating and freeing the memory of an arena. Both take a while, since the kernel clears and frees pages.
+//! Allocating the memory of an arena. That takes a while, since the kernel clears the pages.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -99,15 +99,6 @@ pub(super) fn log_holders(arena: &Arc<Arena>) {
     });
     if let Err(error) = started {
         tracing::debug!(%error, "cannot start a thread to find out which processes have an arena");
-    }
-}
-
-/// Frees the memory of an arena that nobody else has. That takes the kernel tens of milliseconds a GiB, so a thread of
-/// its own does it: engines attach meanwhile.
-pub(super) fn free(arena: Arc<Arena>) {
-    let freeing = std::thread::Builder::new().name("weft-free".into()).spawn(move || drop(arena));
-    if let Err(error) = freeing {
-        tracing::debug!(%error, "cannot start a thread to free memory: freed it in the current one");
     }
 }
 
