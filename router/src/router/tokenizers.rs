@@ -140,14 +140,12 @@ fn load(model: &str, folder: &Path) -> Result<Arc<ModelFiles>, TokensError> {
 mod tests {
     use super::*;
 
-    /// The template asks for a text that is wider than any memory, where its library panics.
+    /// A merge is longer than any token, where the library of tokenizers panics.
     #[test]
     fn a_folder_that_meets_a_bug_does_not_count_as_a_missing_download() {
         let folder = tempfile::tempdir().unwrap();
-        let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../weft/assets/sim-8b/tokenizer.json");
-        std::fs::copy(shipped, folder.path().join("tokenizer.json")).unwrap();
-        let template = "{{ '%10000000000000000000s' | format('') }}";
-        std::fs::write(folder.path().join("chat_template.jinja"), template).unwrap();
+        let tokenizer = r#"{"model": {"type": "BPE", "vocab": {"a": 0}, "merges": [["a", "a"]]}}"#;
+        std::fs::write(folder.path().join("tokenizer.json"), tokenizer).unwrap();
         let hub = Hub { cache: folder.path().to_owned(), endpoint: None, authorization: None };
         let model = ModelConfig { name: "m".to_owned(), repository: None, folder: Some(folder.path().to_owned()) };
         let reason = read(&model, &hub).unwrap().unwrap_err();

@@ -108,10 +108,10 @@ async fn a_chat_that_the_routers_template_refuses_is_sent_to_an_engine() {
     assert_eq!(asked(&cluster, &mut [&mut engine], CHAT, &chat("hello", false)).await, is("e0", 0));
 }
 
-/// The template asks for a text that is wider than any memory, where its library panics.
+/// The template asks for a format of time that its library can only parse, and panics at.
 #[tokio::test]
 async fn a_prompt_that_meets_a_bug_in_the_template_is_routed_by_load() {
-    const TEMPLATE: &str = "{{ '%10000000000000000000s' | format('') if 'bug' in messages[0].content }}\
+    const TEMPLATE: &str = "{{ strftime_now('%#z') if 'bug' in messages[0].content }}\
         {{ messages[0].content }}";
     let mut engine = Engine::start().await;
     let folder = tempfile::tempdir().unwrap();
