@@ -1,7 +1,6 @@
 //! Runs the histories of 200 fixed seeds, or of as many as `SEEDS` says. No invariant may be violated, and all events
 //! that the histories are meant to cover must occur.
 #![expect(clippy::disallowed_methods, reason = "`make sim` selects the seeds through the environment")]
-#![expect(clippy::print_stdout, reason = "a run of thousands of seeds shows its progress, and each failure at once")]
 
 use std::collections::BTreeSet;
 use std::fmt;
