@@ -378,9 +378,9 @@ sanitize: setup ## run the tests of shared memory under AddressSanitizer, includ
 
 .PHONY: arm64
 ARM64 = tests/arm64/cargo.sh $(abspath target/arm64)
-arm64: build linters ## build for arm64, and run in an emulator the tests of memory, drives, compression and the index, and a node beside one of this machine (x86)
+arm64: build ## build for arm64, and run in an emulator the tests of memory, drives, compression and the index, and a node beside one of this machine (x86)
 	@command -v aarch64-linux-gnu-gcc >/dev/null && command -v qemu-aarch64 >/dev/null || $(call install,gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user)
-	@[ -d target/arm64/rust ] || $(LINTERS)/bin/python tests/chart/from_conda_forge.py rust==1.94.0 rust-std-aarch64-unknown-linux-gnu==1.94.0 target/arm64/rust
+	rustup target add aarch64-unknown-linux-gnu
 	@# The emulator ignores the advice to populate memory, and a test in it cannot start its own program again.
 	$(ARM64) test --no-fail-fast --lib --tests $(addprefix -p weft-,compress numbers attach store allocator index) -- \
 		--skip an_engine_sees_which_slots_are_populated --skip every_block_that_comes_back_after_a_kill_is_byte_right
