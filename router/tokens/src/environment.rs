@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use chrono::Local;
 use chrono::format::StrftimeItems;
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{Kwargs, ValueKind, from_args};
+use minijinja::value::{Kwargs, Rest, ValueKind, ValueOrKwargs, from_args};
 use minijinja::{Environment, Error, ErrorKind, State, Value};
 use minijinja_contrib::{globals, pycompat};
 
@@ -21,6 +21,9 @@ use crate::python;
 /// template creates or reads are a step, too, so it allocates at most 640 MB. The limit is needed because templates
 /// come with models, and models come from third parties.
 const STEPS_MAX: u64 = 10_000_000;
+
+/// Longest indentation or separator. Filters repeat it for each line or value before their result counts as steps.
+const WIDTH_MAX: usize = 64;
 
 /// Error that a template raised through `raise_exception`: the messages are at fault, not the template.
 #[derive(Debug, thiserror::Error)]
@@ -75,6 +78,10 @@ fn tojson(value: &Value, options: Kwargs) -> Result<String, Error> {
         ensure_ascii: options.get::<Option<bool>>("ensure_ascii")?.unwrap_or(false),
         separators: options.get("separators")?,
     };
+    bounded(style.indent.unwrap_or(0))?;
+    for separator in style.separators.iter().flatten() {
+        bounded(separator.len())?;
+    }
     let is_sorted = options.get::<Option<bool>>("sort_keys")?.unwrap_or(false);
     options.assert_all_used()?;
     let value = python::bare(value);
@@ -82,23 +89,29 @@ fn tojson(value: &Value, options: Kwargs) -> Result<String, Error> {
     written.map_err(|error| Error::new(ErrorKind::BadSerialization, error.to_string()))
 }
 
+fn bounded(width: usize) -> Result<usize, Error> {
+    if width > WIDTH_MAX {
+        let reason = format!("an indentation or separator of {width} characters: expected at most {WIDTH_MAX}");
+        return Err(Error::new(ErrorKind::InvalidOperation, reason));
+    }
+    Ok(width)
+}
+
 fn trim(value: &Value, marks: Option<Cow<'_, str>>) -> Value {
     marked_as(value, python::text(value).trim_matches(python::strips(marks.as_deref())).to_owned())
 }
 
 /// Unlike minijinja's `indent`, this keeps a line feed at the end.
-fn indent(
-    value: &Value,
-    width: Option<usize>,
-    first: Option<bool>,
-    blank: Option<bool>,
-    options: Kwargs,
-) -> Result<Value, Error> {
-    let margin = " ".repeat(width.or(options.get("width")?).unwrap_or(4));
+fn indent(state: &State<'_, '_>, value: &Value, arguments: Rest<ValueOrKwargs>) -> Result<Value, Error> {
+    let arguments = arguments.into_values();
+    let (width, first, blank, options): (Option<usize>, Option<bool>, Option<bool>, Kwargs) = from_args(&arguments)?;
+    let width = bounded(width.or(options.get("width")?).unwrap_or(4))?;
+    let margin = " ".repeat(width);
     let first = first.or(options.get("first")?).unwrap_or(false);
     let blank = blank.or(options.get("blank")?).unwrap_or(false);
     options.assert_all_used()?;
     let text = python::text(value);
+    state.consume_fuel(text.split('\n').count() as u64)?;
     let line = |(number, line): (usize, &str)| match number {
         0 if first => format!("{margin}{line}"),
         0 => line.to_owned(),
@@ -138,5 +151,26 @@ fn method_of_any(state: &mut State<'_, '_>, value: &Value, name: &str, arguments
             Ok(parts.into_iter().rev().collect())
         }
         _ => pycompat::unknown_method_callback(state, value, name, arguments),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An allocation that fails ends the process, also in contained work.
+    #[test]
+    fn filters_refuse_what_no_memory_holds() {
+        let render = |template: &str| environment().render_str(template, ()).map_err(|error| error.to_string());
+        for (template, reason) in [
+            ("{{ 'a' | indent(1000000000000000) }}", "expected at most 64"),
+            ("{{ [1] | tojson(indent=1000000000000000) }}", "expected at most 64"),
+            ("{{ range(99999) | list | tojson(separators=[',' * 10000000, ':']) }}", "expected at most 64"),
+            ("{{ ('\\n' * 20000000) | indent(64, blank=true) }}", "fuel"),
+        ] {
+            let error = render(template).unwrap_err();
+            assert!(error.contains(reason), "{template}: {error}");
+        }
+        assert_eq!(render("{{ 'a\\nb' | indent(64) }}"), Ok(format!("a\n{:64}b", "")));
     }
 }
