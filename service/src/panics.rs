@@ -6,7 +6,8 @@
 //! again.
 
 use std::cell::Cell;
-use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
+use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind, set_hook, take_hook};
+use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
@@ -41,6 +42,15 @@ pub struct Panicked {
 /// # Errors
 /// If it panicked.
 pub fn contained<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
+    static IS_QUIET: Once = Once::new();
+    IS_QUIET.call_once(|| {
+        let report = take_hook();
+        set_hook(Box::new(move |panic| {
+            if !note_if_contained(panic) {
+                report(panic);
+            }
+        }));
+    });
     let outside = IS_CONTAINED.replace(true);
     CONTAINED.fetch_add(1, Ordering::Relaxed);
     let done = catch_unwind(AssertUnwindSafe(work));
@@ -49,13 +59,21 @@ pub fn contained<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
     done.map_err(|_| Panicked { place: PLACE.lock().clone() })
 }
 
+/// Whether a panic is one of contained work, whose caller reports it.
+fn note_if_contained(panic: &PanicHookInfo<'_>) -> bool {
+    let is_helper = || thread::current().name().is_some_and(|name| name.starts_with(HELPERS));
+    let is_contained = IS_CONTAINED.get() || CONTAINED.load(Ordering::Relaxed) > 0 && is_helper();
+    if is_contained {
+        *PLACE.lock() = panic.location().map(ToString::to_string).unwrap_or_default();
+    }
+    is_contained
+}
+
 /// Makes any panic abort the process, except in contained work.
 pub(crate) fn abort_on_panic(role: &'static str) {
     let report = take_hook();
     set_hook(Box::new(move |panic| {
-        let is_helper = || thread::current().name().is_some_and(|name| name.starts_with(HELPERS));
-        if IS_CONTAINED.get() || CONTAINED.load(Ordering::Relaxed) > 0 && is_helper() {
-            *PLACE.lock() = panic.location().map(ToString::to_string).unwrap_or_default();
+        if note_if_contained(panic) {
             return;
         }
         report(panic);
@@ -100,8 +118,9 @@ mod tests {
         fn bug() {
             panic!("cannot read a client's text");
         }
+        let in_a_command = contained(bug);
         abort_on_panic("test");
-        for panicked in [contained(bug), contained(|| on_a_helper(bug))] {
+        for panicked in [in_a_command, contained(bug), contained(|| on_a_helper(bug))] {
             let panicked = panicked.unwrap_err().to_string();
             assert!(panicked.contains("panics.rs:"), "{panicked}");
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::json;
+use weft_service::panics::contained;
 use weft_tokens::ModelFiles;
 use weft_types::BlockSize;
 use weft_types::WeftUsage;
@@ -133,7 +134,8 @@ impl TraceArgs {
             }
         };
         let files = match &self.model_folder {
-            Some(folder) => ModelFiles::load(folder)?,
+            Some(folder) => contained(|| ModelFiles::load(folder))
+                .with_context(|| format!("tokenizer.json or the chat template in {} is damaged", folder.display()))??,
             None => shipped_model()?,
         };
         Workload::prepare(Preparation {

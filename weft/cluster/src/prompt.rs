@@ -14,6 +14,7 @@ use clap::ArgGroup;
 use serde_json::json;
 use weft_prompts::scan::Scan;
 use weft_router::{Hub, Repository};
+use weft_service::panics::contained;
 use weft_service::run::chain;
 use weft_tokens::ModelFiles;
 use weft_types::{
@@ -354,7 +355,7 @@ impl PromptArgs {
     ) -> Result<Result<Vec<u32>, String>, Fault> {
         let files = self.files(args, model, contracts).await?;
         let text = |error: weft_tokens::TokensError| error.to_string();
-        Ok(match (input, files) {
+        let tokens = contained(|| match (input, files) {
             (Input::Completion(body), Some(files)) => files.completion_prompt(body).map_err(text),
             (Input::Chat(body), Some(files)) => files.chat_prompt(body).map_err(text),
             // The tokenizer checks the ids, and refuses those outside its vocabulary.
@@ -366,7 +367,8 @@ impl PromptArgs {
                 "text needs the tokenizer of {model}: pass the model's name on Hugging Face, or the folder with the \
                  engine's tokenizer.json, with --tokenizer; or pass token ids with --tokens"
             )),
-        })
+        });
+        Ok(tokens.unwrap_or_else(|panicked| Err(format!("the model's tokenizer or chat template {panicked}"))))
     }
 
     /// Loads the tokenizer and template given by `--tokenizer`, or else those of `weft up` if they belong to the model:
@@ -382,7 +384,9 @@ impl PromptArgs {
             None => args.up_state().map(up::model_folder).filter(|folder| folder.exists()),
         };
         let Some(folder) = folder else { return Ok(None) };
-        let files = ModelFiles::load(&folder).map_err(|error| within(&folder, &error.to_string()))?;
+        let damaged = |panicked| format!("tokenizer.json or the chat template is damaged, so get it again: {panicked}");
+        let loaded = contained(|| ModelFiles::load(&folder)).map_err(|panicked| within(&folder, &damaged(panicked)))?;
+        let files = loaded.map_err(|error| within(&folder, &error.to_string()))?;
         let digest = files.tokenizer_digest();
         if self.tokenizer.is_none() && contracts.iter().any(|contract| contract.tokenizer != digest) {
             return Ok(None);
@@ -616,6 +620,17 @@ mod tests {
         assert!(!read("another", None).await.unwrap());
         assert!(read("", Some(&folder)).await.unwrap());
         assert!(read("another", Some(&folder)).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_tokenizer_at_which_its_library_panics_is_called_damaged() {
+        let folder = tempfile::tempdir().unwrap();
+        let tokenizer = r#"{"model": {"type": "BPE", "vocab": {"a": 0}, "merges": [["a", "a"]]}}"#;
+        std::fs::write(folder.path().join("tokenizer.json"), tokenizer).unwrap();
+        let input = InputArgs { prompt: None, chat: None, tokens: None };
+        let prompt = PromptArgs { input, model: None, tokenizer: Some(folder.path().to_owned()) };
+        let fault = prompt.files(&given("", &[]), "m", &[]).await.unwrap_err().to_string();
+        assert!(fault.contains("is damaged"), "{fault}");
     }
 
     #[test]
