@@ -13,6 +13,7 @@ mod attribution;
 mod conditions;
 mod curve;
 mod findings;
+mod handed_over;
 mod ledger;
 mod miniature;
 mod pages;

@@ -14,7 +14,7 @@ use crate::ledger::{Labels, Span};
 use crate::query::{Dimension, Query};
 use crate::tally::{BreakTally, Reason, Source, Tally, sum};
 use crate::words::{gpu_time, percent, share, short};
-use crate::{problems, unrouted};
+use crate::{handed_over, problems, unrouted};
 
 /// Share of the tokens from which on a gap in the counts is mentioned.
 const NOTABLE: f64 = 0.02;
@@ -115,14 +115,15 @@ impl Report {
     #[must_use]
     pub fn of(findings: &Findings, query: &Query) -> Self {
         let is_selected = |(labels, _): &(Labels, Tally)| query.selects(labels);
-        let mut rows: Vec<_> = unrouted::rows(findings).into_iter().filter(is_selected).collect();
-        let unrouted_tokens = sum(rows.iter().map(|(_, tally)| tally.tokens()));
-        rows.extend(findings.routers.values().flat_map(|router| &router.rows).filter(|row| is_selected(row)).cloned());
+        let mut rows = unrouted::rows(findings);
+        let unrouted_tokens = sum(rows.iter().filter(|row| is_selected(row)).map(|(_, tally)| tally.tokens()));
+        rows.extend(findings.routers.values().flat_map(|router| &router.rows).cloned());
+        let mut curves = handed_over::curves(findings, &rows);
+        rows.retain(is_selected);
         let price = query.price.or(findings.price);
         let all: Tally = rows.iter().map(|(_, tally)| tally).sum();
         let [models, tenants, applications] = Dimension::ALL.map(|by| grouped(&rows, |labels| by.of(labels)));
-        let curves: Vec<_> =
-            findings.curves.iter().filter(|curve| models.contains_key(&curve.model)).cloned().collect();
+        curves.retain(|curve| models.contains_key(&curve.model));
         let breaks = breaks(&rows);
         let mut advice: Vec<_> =
             curves.iter().flat_map(|curve| actions::for_curve(curve, &models[&curve.model])).collect();

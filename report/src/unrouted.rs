@@ -32,7 +32,7 @@ pub(crate) fn rows(findings: &Findings) -> Vec<(Labels, Tally)> {
 }
 
 /// One name for all those of a model. Routers count under the name in a request, and nodes under an engine's first.
-fn common_names(findings: &Findings) -> BTreeMap<&String, &String> {
+pub(crate) fn common_names(findings: &Findings) -> BTreeMap<&String, &String> {
     let mut common = BTreeMap::<&String, &String>::new();
     for engine in findings.conditions.values().flat_map(|node| &node.engines) {
         let joined: Vec<_> = engine.names.iter().map(|name| *common.entry(name).or_insert(name)).collect();

@@ -99,6 +99,40 @@ fn a_model_without_nodes_is_added_and_a_prompt_that_was_handed_over_counts_once(
 }
 
 #[test]
+fn the_curve_counts_a_prompt_that_was_handed_over_once() {
+    let point = |bytes, hit_rate| crate::Point {
+        bytes,
+        is_present: bytes == 1,
+        hit_rate,
+        drive_rate: 0.0,
+        dwpd: 0.0,
+        is_temporary: false,
+    };
+    let curve = Curve {
+        model: String::new(),
+        hosts: 2,
+        sampled_one_in: 1,
+        observed_seconds: 600,
+        memory: vec![point(0, 0.5), point(1, 0.8), point(2, 0.9)],
+        drives: Vec::new(),
+        unlimited_writes: None,
+        evicted_share: 0.0,
+        late_share: 0.0,
+    };
+    let percents = |name: &str, disaggregated: &[&str]| {
+        let mut findings = half_routed(name, "", &serving(&["", "alias"], 1));
+        findings.routers.get_mut(&1).unwrap().rows.push((Labels::default(), Tally::default()));
+        findings.curves = vec![curve.clone()];
+        findings.disaggregated = disaggregated.iter().map(ToString::to_string).collect();
+        let points = report(&findings, "").curves.remove(0).memory;
+        points.iter().map(|point| (100.0 * point.hit_rate).round() as u32).collect::<Vec<_>>()
+    };
+    assert_eq!(percents("", &["other"]), [50, 80, 90]);
+    assert_eq!(percents("", &[""]), [0, 60, 80]);
+    assert_eq!(percents("alias", &["alias"]), [0, 60, 80]);
+}
+
+#[test]
 fn what_is_wrong_at_nodes_is_an_action_without_a_gain() {
     let nodes = [1, 2].map(|number| {
         let mut conditions = serving(&[""], number);
