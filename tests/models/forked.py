@@ -27,8 +27,11 @@ import cloudpickle
 from processes import PATIENCE, await_that
 from vllm import LLM, ModelRegistry, SamplingParams
 from vllm.distributed.kv_transfer import get_kv_transfer_group
+from vllm.platforms import current_platform
 
-for module in ("v1.worker.cpu_worker", "v1.engine.core", "v1.core.sched.scheduler", "model_executor.models.llava"):
+# The import of the worker for CPUs replaces torch's streams and events by placeholders.
+WORKER = "v1.worker.cpu_worker" if current_platform.is_cpu() else "v1.worker.gpu_worker"
+for module in (WORKER, "v1.engine.core", "v1.core.sched.scheduler", "model_executor.models.llava"):
     importlib.import_module(f"vllm.{module}")
 gc.freeze()
 
