@@ -57,7 +57,7 @@ class Engine(Process):
             own["VLLM_ENABLE_V1_MULTIPROCESSING"] = "0"
             command.append("--enforce-eager")
         super().__init__([*command, *options], logs / f"{name(host)}.log", {**own, **(environment or {})})
-        if testbed.gpus == 1:
+        if testbed.gpus == 1 and not any(option.startswith("--kv-cache-memory-bytes") for option in options):
             # While vLLM finds out how much of the device's memory it can use, no other engine may take any.
             self.wait_until_ready()
 

@@ -52,7 +52,9 @@ class Vllm(engine.Engine):
             options.append(f"--num-gpu-blocks-override={DEVICE_TOKENS // engine.PAGE_TOKENS + 1}")
             options.append(f"--distributed-executor-backend={'uni' if host == 1 else 'mp'}")
         operable = {"VLLM_SERVER_DEV_MODE": "1", "VLLM_HOST_IP": "127.0.0.1", "GLOO_SOCKET_IFNAME": "lo"}
-        super().__init__(testbed, host, logs, place and flag, options, operable | (place or {}))
+        # By default, Triton's attention rounds float32 to ten bits.
+        exact = {"TRITON_F32_DEFAULT": "ieee"}
+        super().__init__(testbed, host, logs, place and flag, options, operable | exact | (place or {}))
 
     def reset(self) -> None:
         # Running requests make vLLM refuse this one.
