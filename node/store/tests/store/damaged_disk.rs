@@ -2,10 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a helper of tests that cannot go on fails the test")]
 
+use std::cell::Cell;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -18,8 +18,10 @@ const BLOCKS: u8 = 20;
 const BLOCK_BYTES: usize = 4096;
 const ACME: Owner = Owner::from_bytes([1; 8]);
 
-/// Number of warnings that this test has logged.
-static WARNINGS: AtomicUsize = AtomicUsize::new(0);
+thread_local! {
+    /// Number of warnings that this thread has logged.
+    static WARNINGS: Cell<usize> = const { Cell::new(0) };
+}
 
 struct Warnings;
 
@@ -29,7 +31,7 @@ impl Subscriber for Warnings {
     }
 
     fn event(&self, _: &Event<'_>) {
-        WARNINGS.fetch_add(1, Ordering::Relaxed);
+        WARNINGS.set(WARNINGS.get() + 1);
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -65,16 +67,17 @@ fn dropped_and_warned(keys: &Arc<AtRestKeys>, harm: impl FnOnce(&Path)) -> (usiz
     let block = |number| DiskBlock { block: hash(number), owner: ACME, checksum, space: &space, bytes: &bytes };
     assert_eq!(writer.append(&(0..BLOCKS).map(block).collect::<Vec<_>>()).unwrap().stored, usize::from(BLOCKS));
     harm(folder.path());
-    let before = WARNINGS.load(Ordering::Relaxed);
+    let before = WARNINGS.get();
     for number in 0..BLOCKS {
         assert_eq!(tier.read(&hash(number), &space, &mut [0; BLOCK_BYTES]), None);
     }
-    (usize::from(BLOCKS) - tier.held().blocks, WARNINGS.load(Ordering::Relaxed) - before)
+    (usize::from(BLOCKS) - tier.held().blocks, WARNINGS.get() - before)
 }
 
 #[test]
 fn many_lost_blocks_cause_few_warnings_or_none() {
-    let _counting = tracing::subscriber::set_default(Warnings);
+    // A subscriber of this thread alone gets no events from a place that another test's thread has reached first.
+    tracing::subscriber::set_global_default(Warnings).unwrap();
     let keys = Arc::new(AtRestKeys::awaiting_secrets([9; 32]));
     keys.set_secrets([(ACME, Some(AtRestSecret::of(&Salt::from_bytes([5; 32]))))].into());
     let damage = |folder: &Path| {
