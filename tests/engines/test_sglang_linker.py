@@ -137,6 +137,15 @@ class Requests(Linked, unittest.TestCase):
         engine.update_from_disk(self.root / "retrained")
         self.assertEqual(self.ask(engine, text), (HIT, second))
 
+    def test_a_loaded_prompt_leaves_the_device_only_as_far_as_pages_are_needed(self):
+        engine, text = self.engine(weft={"verify_share": 0, "model": "parts"}), prompt(6 * LONG + 1)
+        hit = (6 * LONG, self.ask(engine, text, tokens=4)[1])
+        loaded = partial(self.cluster.metric, 1, 'weft_node_loaded_tokens_total{model="parts",source="host"}')
+        self.assertEqual(self.in_turn(engine, [text, prompt(3 * LONG)])[0], hit)
+        before = loaded()
+        self.assertEqual(self.in_turn(engine, [text]), [hit])
+        self.assertIn(loaded() - before, range(LONG, 2 * LONG))
+
     def test_require_salt_shares_nothing_without_one(self):
         engine, text = self.start(weft=self.weft(require_salt=True)), prompt()
         self.await_cache(engine, cache_salt="acme")

@@ -155,6 +155,7 @@ class Tier:
 
     def _after_insert(self) -> None:
         request, self._inserting = self._inserting, None
+        self._connection.attempt("splitting a node", lambda: self._tree.split(request, self._first_inserted))
         tails = self._tree.tails_of(request, self._first_inserted) if self._tree.tails else []
         self._save_unoffered(request, tails)
         self._plan(lambda planner: planner.record_insert(request, tails))

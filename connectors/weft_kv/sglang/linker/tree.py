@@ -4,10 +4,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterator
 from typing import Any, Final, NamedTuple
 
 import torch
+from sglang.srt.mem_cache.base_prefix_cache import MatchPrefixParams
 from sglang.srt.mem_cache.common import match_kv_cache
 from sglang.srt.mem_cache.radix_cache import RadixKey
 from sglang.srt.mem_cache.unified_cache.component_type import ComponentType
@@ -20,6 +22,10 @@ EVICT: Final = "_evict_device_leaf"
 
 COMPONENTS: Final = {KV: ComponentType.FULL, WINDOW: ComponentType.SWA, STATE: ComponentType.MAMBA}
 """Those of the tree, by their pools."""
+
+NODE_SHARE: Final = 32
+"""A new node is split into parts of at most one in so many of the device's pages. SGLang evicts whole nodes, and makes one of
+all that a request has loaded. Else the need for one page would empty those of a long prompt, and wait for their write-back."""
 
 
 class TailPage(NamedTuple):
@@ -57,6 +63,15 @@ class Tree:
         most = request._compute_max_prefix_len(len(tokens))
         match_kv_cache(request, self._cache, tokens, max_prefix_len=most, probe_external=False)
         return range(request.prefix_len // self.page_size, most // self.page_size)
+
+    def split(self, request: Any, first: int) -> None:
+        """Split what a request has inserted from page ``first`` on. All ranks have to call this. A tail serves only whole."""
+        if self.tails:
+            return
+        most = math.ceil(self._cache.token_to_kv_pool_allocator.size / self.page_size / NODE_SHARE)
+        for end in range(first + most, self.shared_pages(request), most):
+            key = RadixKey.from_req(request, request.full_untruncated_fill_ids, limit=end * self.page_size)
+            self._cache.match_prefix(MatchPrefixParams(key=key))
 
     def limit(self, request: Any, pages: int) -> None:
         """Have a request compute all but so many pages, until the next ``match``."""
