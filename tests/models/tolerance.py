@@ -28,8 +28,6 @@ DEVIATIONS: list[float] = []
 
 def recording() -> None:
     without_identity()
-    # A step of the real model takes longer than vLLM otherwise waits for its result.
-    mock.patch("weft_kv.vllm.scheduler.held_pages.ORDER_SECONDS_MAX", 600).start()
     mock.patch("weft_kv.verification.Verifier.record", lambda _, __, found, **___: DEVIATIONS.append(found.deviation)).start()
 
 

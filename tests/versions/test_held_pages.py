@@ -164,6 +164,16 @@ class HeldPages(Fixture):
         ):
             generate(engine, [PROMPT])
 
+    def test_a_step_that_takes_minutes_ends_no_order(self):
+        engine = self.engine("one")
+        held = engine.core.scheduler.connector._scheduler.held  # noqa: SLF001
+        engine.add(PROMPT, 1000)
+        with mock.patch.object(RankOrders, "take", return_value=[]):
+            await_that("a save is ordered", lambda: (engine.step(), held.is_busy)[1])
+            with mock.patch("weft_kv.vllm.scheduler.held_pages.time", monotonic=lambda: time.monotonic() + 300):
+                engine.step()
+        self.assertTrue(held.is_busy)
+
     def test_copies_that_keep_failing_turn_weft_off(self):
         engine = self.engine("one")
         with mock.patch.object(DeviceCopies, "store", side_effect=RuntimeError("no device")), self.assertLogs("vllm.weft"):

@@ -113,6 +113,7 @@ class SchedulerHalf:
         if (rate := self._speed.ends()) is not None:
             self.client.computes(rate)
             self.held.save_budget.prefill_speed = rate / self._plan.block_tokens * self._plan.rank_bytes
+        self.held.step_ended()
         if self.held.is_overdue:
             logger.warning("weft: the ranks have not reported a load or a save for a minute, so all are ended")
             self.held.end_all(self._deadline)

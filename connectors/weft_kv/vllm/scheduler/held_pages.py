@@ -25,6 +25,9 @@ NEEDED_SECONDS_MAX: Final = 0.05
 ORDER_SECONDS_MAX: Final = 60.0
 """Age at which an order, or a report of it, counts as lost."""
 
+STEP_SECONDS_MAX: Final = 1.0
+"""Most that a step adds to that age. Ranks cannot report during a step, and one that compiles kernels takes minutes."""
+
 
 @dataclass(slots=True)
 class _OpenOrder:
@@ -32,7 +35,7 @@ class _OpenOrder:
     pages: Sequence[Page] = ()
     """Those of a save."""
     saved_bytes: int = 0
-    since: float = field(default_factory=time.monotonic)
+    age: float = 0.0
     deadline: float | None = None
     """Set when the engine first lacks pages that only this order keeps."""
     outcomes: list[Outcome] = field(default_factory=list)
@@ -61,6 +64,7 @@ class HeldPages:
         self._ranks = ranks
         self._stop_ranks = stop_ranks
         self._last_number = 0
+        self._last_step_end = time.monotonic()
         self._open: dict[int, _OpenOrder] = {}
         self._next = Orders()
         self._postponed: dict[Request, _Postponed] = {}
@@ -178,10 +182,17 @@ class HeldPages:
         """Whether an order is open."""
         return bool(self._open)
 
+    def step_ended(self) -> None:
+        """The ranks have had a chance to report. Only the oldest order ages: the others may be waiting for it."""
+        now = time.monotonic()
+        if oldest := next(iter(self._open.values()), None):
+            oldest.age += min(now - self._last_step_end, STEP_SECONDS_MAX)
+        self._last_step_end = now
+
     @property
     def is_overdue(self) -> bool:
         """Whether the ranks should long have reported the oldest order."""
-        return bool(self._open) and time.monotonic() - next(iter(self._open.values())).since > ORDER_SECONDS_MAX
+        return bool(self._open) and next(iter(self._open.values())).age > ORDER_SECONDS_MAX
 
     def end_all(self, grace: float) -> None:
         """Give all pages back. Saves get ``grace`` seconds. Requests with a load wait again, as if they had just arrived.
