@@ -16,6 +16,7 @@ from engine import make_model
 # isort: split
 
 from node import Node, await_that, connector_config
+from weft_kv.vllm.scheduler.speed import Speed
 from weft_kv.vllm.worker import WorkerHalf
 
 from classes import LAYERS, ClassesTwin
@@ -29,6 +30,9 @@ FIRST_SEED, SEEDS = int(os.environ.get("FIRST_SEED", "0")), int(os.environ.get("
 KEPT_SEEDS = [210, 587, 887] if SEEDS > 1 else []
 """Those of rare faults. 210: a sample has an image. 587: a burst with more adapters than slots waits for write-backs.
 887: the node has lost the states of recurrent chats with a common system prompt."""
+
+TOKENS_PER_SECOND = 2000
+"""What the connector measures: a large model's pace. The classes compute nothing, so sooner than a recalled block returns."""
 
 
 def draw(seed: int) -> tuple[Scenario, str, dict, dict]:
@@ -85,6 +89,8 @@ class Twins(unittest.TestCase):
     def setUp(self):
         self.model = make_model(Path(self.enterContext(tempfile.TemporaryDirectory())))
         self.enterContext(STREAM.late())
+        measured = Speed.ends
+        self.enterContext(mock.patch.object(Speed, "ends", lambda speed: measured(speed) and TOKENS_PER_SECOND))
 
     def test_pages_are_wrong_only_if_saves_or_loads_do_not_wait_for_the_engine(self):
         for kind, is_direct, hasty in itertools.product(LAYERS, (True, False), ("", "_save", "_load")):
