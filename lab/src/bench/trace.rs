@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::json;
-use weft_service::panics::contained;
 use weft_tokens::ModelFiles;
 use weft_types::BlockSize;
 use weft_types::WeftUsage;
@@ -134,8 +133,9 @@ impl TraceArgs {
             }
         };
         let files = match &self.model_folder {
-            Some(folder) => contained(|| ModelFiles::load(folder))
-                .with_context(|| format!("tokenizer.json or the chat template in {} is damaged", folder.display()))??,
+            Some(folder) => {
+                ModelFiles::load(folder).with_context(|| format!("cannot load the model in {}", folder.display()))?
+            }
             None => shipped_model()?,
         };
         Workload::prepare(Preparation {

@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 use weft_engines::faults::Faults;
 use weft_engines::models::{LOADING, Tokenizer, Tokenizers};
-use weft_service::panics::contained;
 use weft_service::run::chain;
 use weft_tokens::{ModelFiles, TokensError};
 
@@ -122,9 +121,7 @@ async fn get(hub: &Hub, model: &str, repository: &Repository) -> Result<Arc<Mode
 }
 
 fn load(model: &str, folder: &Path) -> Result<Arc<ModelFiles>, TokensError> {
-    // Models come from third parties. Files that meet a bug in a library must not end the router at every start.
-    let files = contained(|| ModelFiles::load(folder))
-        .unwrap_or_else(|panicked| Err(TokensError::Tokenizer(panicked.to_string())))?;
+    let files = ModelFiles::load(folder)?;
     if files.template_digest().is_empty() {
         warn!(
             model,

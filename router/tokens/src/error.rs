@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use weft_service::panics::Panicked;
+
 /// Why a model folder could not be read, or a request not be tokenised.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -25,6 +27,9 @@ pub enum TokensError {
         /// The parser's message.
         reason: String,
     },
+    /// A library has panicked at a file of the model folder.
+    #[error("tokenizer.json or the chat template is damaged, so get it again: {0}")]
+    Damaged(Panicked),
     /// A chat request for a model without a chat template.
     #[error("the model has no chat template: use /v1/completions, or add chat_template.jinja to its folder")]
     NoTemplate,

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use serde_json::Value as Json;
 use tokenizers::Tokenizer;
+use weft_service::panics::contained;
 
 use crate::TokensError;
 use crate::cache::SegmentCache;
@@ -45,7 +46,8 @@ impl ModelFiles {
     /// # Errors
     /// If a file cannot be read, or has invalid content.
     pub fn load(folder: &Path) -> Result<Self, TokensError> {
-        let files = Self::new(&Folder::read(folder)?)?;
+        // Models come from third parties. Files that meet a bug in a library must not end the process at every start.
+        let files = contained(|| Self::new(&Folder::read(folder)?)).map_err(TokensError::Damaged)??;
         if let Some(exception) = files.exception {
             exception.warn(folder);
         }

@@ -384,9 +384,7 @@ impl PromptArgs {
             None => args.up_state().map(up::model_folder).filter(|folder| folder.exists()),
         };
         let Some(folder) = folder else { return Ok(None) };
-        let damaged = |panicked| format!("tokenizer.json or the chat template is damaged, so get it again: {panicked}");
-        let loaded = contained(|| ModelFiles::load(&folder)).map_err(|panicked| within(&folder, &damaged(panicked)))?;
-        let files = loaded.map_err(|error| within(&folder, &error.to_string()))?;
+        let files = ModelFiles::load(&folder).map_err(|error| within(&folder, &error.to_string()))?;
         let digest = files.tokenizer_digest();
         if self.tokenizer.is_none() && contracts.iter().any(|contract| contract.tokenizer != digest) {
             return Ok(None);

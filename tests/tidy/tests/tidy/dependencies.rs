@@ -48,7 +48,7 @@ const LADDER: &[(&str, &[&str])] = &[
         ],
     ),
     ("weft-policy", &["weft-index"]),
-    ("weft-tokens", &[]),
+    ("weft-tokens", &["weft-service"]),
     (
         "weft-engines",
         &[
