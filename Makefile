@@ -26,6 +26,11 @@ FUZZ_SECONDS ?= 60
 # Folder in which `make engines` installs the engines, and builds the wheel.
 ENGINES ?= target/engines
 
+# A timeout of Hugging Face's client is cut to a day. With one of over 24 days, its httpcore2 2.19 fails to connect.
+ifdef HF_HUB_ETAG_TIMEOUT
+export HF_HUB_ETAG_TIMEOUT := $(shell echo $$(( $(HF_HUB_ETAG_TIMEOUT) > 86400 ? 86400 : $(HF_HUB_ETAG_TIMEOUT) )))
+endif
+
 # Versions of vLLM that `make versions` tests: by default, the oldest and the newest that weft supports.
 VLLM ?= $(shell sed -n 's/^TESTED.*("\([^"]*\)".*"\([^"]*\)")$$/\1 \2/p' connectors/weft_kv/vllm/internals/versions.py)
 
