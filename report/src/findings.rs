@@ -1,6 +1,6 @@
 //! What routers and nodes tell each other for a report, and all of it together.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use weft_types::{RequestTag, control_message, methods};
@@ -55,7 +55,7 @@ pub struct ExcerptResponse {
     pub samples: Vec<Sample>,
 }
 
-control_message!(Tags, Prefills, ExcerptRequest, ExcerptResponse);
+control_message!(Tags, Prefills, ExcerptRequest, ExcerptResponse, Excerpt);
 
 /// What a node has said.
 #[derive(Clone, PartialEq, Debug)]
@@ -86,9 +86,9 @@ pub struct Findings {
     /// Those of `nodes`.
     #[serde(default)]
     pub(crate) conditions: BTreeMap<u64, Conditions>,
-    /// Models for which routers have one engine compute a prompt, and another one respond.
+    /// The part of each router's counts whose prompts one engine has computed for another.
     #[serde(default)]
-    pub disaggregated: BTreeSet<String>,
+    pub handed_over: BTreeMap<u64, Excerpt>,
     /// Whether there are nodes, even if none has answered.
     pub has_nodes: bool,
     /// Who has not answered, and why.
@@ -144,7 +144,7 @@ impl Findings {
         self.routers.extend(other.routers);
         self.nodes.extend(other.nodes);
         self.conditions.extend(other.conditions);
-        self.disaggregated.extend(other.disaggregated);
+        self.handed_over.extend(other.handed_over);
         self.has_nodes |= other.has_nodes;
         self.missing.extend(other.missing);
         self.missing.sort();

@@ -33,6 +33,7 @@ pub use curve::{Curve, Point};
 pub use findings::{
     AskExcerpt, AskPrefills, Excerpt, ExcerptRequest, ExcerptResponse, Findings, NodeResponse, Prefills, Tags,
 };
+pub use handed_over::AskHandedOver;
 pub use ledger::{Labels, Ledger, Span};
 pub use pages::pages;
 pub use query::Query;

@@ -19,11 +19,11 @@ pub(crate) fn rows(findings: &Findings) -> Vec<(Labels, Tally)> {
     let names = common_names(findings);
     let name_of = |model: &String| names.get(model).map_or_else(|| model.clone(), |name| (*name).clone());
     let routed = by_model(&findings.routers, name_of);
+    let handed_over = by_model(&findings.handed_over, name_of);
     let mut rows = Vec::new();
     for (model, at_nodes) in by_model(&findings.nodes, name_of) {
-        // A prompt that one engine has computed for another is counted by both.
-        let passes = if findings.disaggregated.iter().any(|name| name_of(name) == model) { 2 } else { 1 };
-        rows.extend(of_model(&at_nodes, routed.get(&model).unwrap_or(&Rows::new()), passes));
+        let twice = handed_over.get(&model).into_iter().flat_map(Rows::values).sum();
+        rows.extend(of_model(&at_nodes, routed.get(&model).unwrap_or(&Rows::new()), &twice));
     }
     for (labels, tally) in &mut rows {
         estimate_reasons(tally, findings.curves.iter().find(|curve| curve.model == labels.model));
@@ -54,8 +54,8 @@ fn by_model(excerpts: &BTreeMap<u64, Excerpt>, name_of: impl Fn(&String) -> Stri
     models
 }
 
-/// Nodes may have counted each routed prompt in so many `passes`.
-fn of_model(at_nodes: &Rows<'_>, routed: &Rows<'_>, passes: u64) -> Vec<(Labels, Tally)> {
+/// Nodes have counted some of the routed prompts `twice`: one engine has computed them for another.
+fn of_model(at_nodes: &Rows<'_>, routed: &Rows<'_>, twice: &Tally) -> Vec<(Labels, Tally)> {
     let mut by_tenant = BTreeMap::<&String, Tally>::new();
     for (labels, tally) in routed {
         by_tenant.entry(&labels.tenant).or_default().add(tally);
@@ -72,8 +72,8 @@ fn of_model(at_nodes: &Rows<'_>, routed: &Rows<'_>, passes: u64) -> Vec<(Labels,
         excesses.push(excess);
     }
     let [counted, known] = [at_nodes, routed].map(|rows| rows.values().sum::<Tally>());
-    let lacking = counted.tokens().saturating_sub(known.tokens().saturating_mul(passes));
-    let lacking_requests = counted.requests.saturating_sub(known.requests.saturating_mul(passes));
+    let lacking = counted.tokens().saturating_sub(known.tokens()).saturating_sub(twice.tokens());
+    let lacking_requests = counted.requests.saturating_sub(known.requests).saturating_sub(twice.requests);
     // More is in excess if the two differ on the tenant or the source of the same tokens.
     let kept = share(lacking, sum(excesses.iter().flatten().copied())).min(1.0);
     let mut rows = Vec::new();

@@ -56,6 +56,8 @@ pub(crate) struct Accounting {
     pub(crate) devices: Mutex<Devices>,
     experiences: Mutex<Experiences>,
     ledger: Arc<Mutex<Ledger>>,
+    /// The part of it whose prompts one engine has computed for another.
+    handed_over: Mutex<Ledger>,
     metrics: Arc<Metrics>,
     /// `None` without metadata.
     nodes: Option<Nodes>,
@@ -86,6 +88,7 @@ impl Accounting {
             devices: Mutex::default(),
             experiences: Mutex::default(),
             ledger,
+            handed_over: Mutex::default(),
             metrics,
             nodes,
             waiting: Mutex::default(),
@@ -125,8 +128,17 @@ impl Accounting {
     /// The requests that have ended in a span.
     pub(crate) async fn excerpt(&self, span: Span) -> Excerpt {
         self.settle().await;
+        self.excerpt_of(&self.ledger.lock(), span)
+    }
+
+    /// Those of them whose prompts one engine has computed for another.
+    pub(crate) fn handed_over(&self, span: Span) -> Excerpt {
+        self.excerpt_of(&self.handed_over.lock(), span)
+    }
+
+    fn excerpt_of(&self, ledger: &Ledger, span: Span) -> Excerpt {
         let now = self.started.elapsed().as_secs();
-        Excerpt { process: self.process, uptime_seconds: now, rows: self.ledger.lock().rows(&span.periods(now)) }
+        Excerpt { process: self.process, uptime_seconds: now, rows: ledger.rows(&span.periods(now)) }
     }
 
     /// What all nodes have counted.
@@ -177,6 +189,10 @@ impl Accounting {
         }
         let tenant = self.metrics.tenants.label(account.tenant.as_ref());
         let labels = Labels { model, tenant, application: account.application.as_str() };
-        self.ledger.lock().add(self.started.elapsed().as_secs(), labels, &tally);
+        let now = self.started.elapsed().as_secs();
+        self.ledger.lock().add(now, labels, &tally);
+        if account.is_counted_twice {
+            self.handed_over.lock().add(now, Labels { application: Labels::OTHERS, ..labels }, &tally);
+        }
     }
 }

@@ -81,6 +81,7 @@ pub(super) fn check(input: (u8, &[u8])) {
         weft_conversations::AskCues::ID => both::<weft_conversations::AskCues>(bytes),
         weft_report::AskPrefills::ID => both::<weft_report::AskPrefills>(bytes),
         weft_report::AskExcerpt::ID => both::<weft_report::AskExcerpt>(bytes),
+        weft_report::AskHandedOver::ID => both::<weft_report::AskHandedOver>(bytes),
         weft_report::AskConditions::ID => both::<weft_report::AskConditions>(bytes),
         AskStored::ID => both::<AskStored>(bytes),
         AskFetchSpeed::ID => both::<AskFetchSpeed>(bytes),

@@ -90,12 +90,17 @@ fn totals_are_the_nodes_whatever_routers_call_the_model_and_the_tenant() {
     }
 }
 
+/// As `half_routed`, but one engine has computed the routed prompt for the other.
+fn handed_over(model: &str, conditions: &Conditions) -> Findings {
+    let findings = half_routed(model, "", conditions);
+    Findings { handed_over: findings.routers.clone(), ..findings }
+}
+
 #[test]
 fn a_model_without_nodes_is_added_and_a_prompt_that_was_handed_over_counts_once() {
     let conditions = Conditions::default();
     assert_eq!(report(&half_routed("other", "", &conditions), "").total.prompt_tokens, 3_000_000);
-    let handed_over = Findings { disaggregated: [String::new()].into(), ..half_routed("", "", &conditions) };
-    assert_eq!(report(&handed_over, "").total.prompt_tokens, 1_000_000);
+    assert_eq!(report(&handed_over("", &conditions), "").total.prompt_tokens, 1_000_000);
 }
 
 #[test]
@@ -119,17 +124,20 @@ fn the_curve_counts_a_prompt_that_was_handed_over_once() {
         evicted_share: 0.0,
         late_share: 0.0,
     };
-    let percents = |name: &str, disaggregated: &[&str]| {
-        let mut findings = half_routed(name, "", &serving(&["", "alias"], 1));
-        findings.routers.get_mut(&1).unwrap().rows.push((Labels::default(), Tally::default()));
-        findings.curves = vec![curve.clone()];
-        findings.disaggregated = disaggregated.iter().map(ToString::to_string).collect();
-        let points = report(&findings, "").curves.remove(0).memory;
+    let percents = |findings| {
+        let points = report(&Findings { curves: vec![curve.clone()], ..findings }, "").curves.remove(0).memory;
         points.iter().map(|point| (100.0 * point.hit_rate).round() as u32).collect::<Vec<_>>()
     };
-    assert_eq!(percents("", &["other"]), [50, 80, 90]);
-    assert_eq!(percents("", &[""]), [0, 60, 80]);
-    assert_eq!(percents("alias", &["alias"]), [0, 60, 80]);
+    let conditions = serving(&["", "alias"], 1);
+    assert_eq!(percents(handed_over("other", &conditions)), [50, 80, 90]);
+    assert_eq!(percents(handed_over("", &conditions)), [0, 60, 80]);
+
+    // Four more requests have had one engine each. Two of them have passed the routers by.
+    let mut mixed = handed_over("alias", &conditions);
+    mixed.routers.extend([2, 3].map(|process| (process, excerpt(process, 450_000, 45))));
+    mixed.nodes.extend([9, 10, 11, 12].map(|process| (process, excerpt(process, 450_000, 45))));
+    assert!(report(&mixed, "").total.prompt_tokens.abs_diff(5_000_000) < 10, "rows are rounded");
+    assert_eq!(percents(mixed), [40, 76, 88]);
 }
 
 #[test]

@@ -35,6 +35,8 @@ pub(crate) struct Account {
     found_by: FoundBy,
     scale: TokenScale,
     has_node: bool,
+    /// Another engine has computed its prompt, so the node of its own has counted that a second time.
+    pub(super) is_counted_twice: bool,
     /// The engine's speed, as the router has learnt it.
     pub(crate) tokens_per_s: u32,
     /// The engine, if the router follows its device, and the prompt's chunks.
@@ -65,6 +67,7 @@ impl Account {
             found_by: prompt.found_by,
             scale: prompt.scale(),
             has_node: false,
+            is_counted_twice: false,
             tokens_per_s: 0,
             on_device: None,
         }
@@ -90,6 +93,7 @@ impl Account {
 
     /// Another engine has computed all but so many leading tokens for it. Nodes had the rest only because of that.
     pub(crate) fn handed_over(&mut self, hit_tokens: u32) {
+        self.is_counted_twice = self.has_node;
         let known = &mut self.known;
         for reach in [&mut known.elsewhere, &mut known.seen, &mut self.in_memory] {
             *reach = hit_tokens.min(*reach);

@@ -10,10 +10,8 @@ use futures_util::future::join_all;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use weft_engines::endpoint::PrefillRole;
-use weft_engines::models::Model;
 use weft_prompts::turns::TurnList;
-use weft_report::{AskExcerpt, Excerpt, ExcerptRequest, ExcerptResponse, Findings, Query, Span};
+use weft_report::{AskExcerpt, AskHandedOver, Excerpt, ExcerptRequest, ExcerptResponse, Findings, Query, Span};
 use weft_service::admin::{Content, Page};
 use weft_service::run::chain;
 use weft_transport::{Fabric, Routes};
@@ -33,21 +31,23 @@ pub(crate) async fn gather(fabric: Option<Fabric>, gateway: Arc<Gateway>, span: 
     let others = gateway.other_routers.lock().clone();
     let others = join_all(others.into_iter().map(|addr| {
         let link = Link::to(addr, fabric.as_ref(), &gateway);
-        async move { link.excerpt(span).await.map_err(|reason| format!("router {addr}: {reason}")) }
+        async move {
+            let (excerpt, handed_over) = tokio::join!(link.excerpt(span), link.handed_over(span));
+            (excerpt.map_err(|reason| format!("router {addr}: {reason}")), handed_over)
+        }
     }));
-    let (own, mut routers, nodes) = tokio::join!(accounting.excerpt(span), others, accounting.of_nodes(span));
-    routers.push(Ok(own));
+    let (own, others, nodes) = tokio::join!(accounting.excerpt(span), others, accounting.of_nodes(span));
+    let own = (Ok(own), Some(accounting.handed_over(span)));
+    let (routers, handed_over): (Vec<_>, Vec<_>) = others.into_iter().chain([own]).unzip();
     let mut findings = spawn_blocking(|| Findings::of(routers, nodes)).await.unwrap_or_default();
     findings.price = accounting.price;
-    let has_roles =
-        |model: &&Arc<Model>| model.served.iter().any(|it| it.endpoint.prefill_role != PrefillRole::ForItself);
-    findings.disaggregated = gateway.models.load().served().filter(has_roles).map(|model| model.name.clone()).collect();
+    findings.handed_over = handed_over.into_iter().flatten().map(|router| (router.process, router)).collect();
     findings
 }
 
 /// Answers other routers on the fabric.
 pub(super) fn routes(routes: Routes, accounting: &Arc<Accounting>) -> Routes {
-    let [listing, counting] = [(); _].map(|()| Arc::clone(accounting));
+    let [listing, counting, handing_over] = [(); _].map(|()| Arc::clone(accounting));
     let excerpt = move |_, ExcerptRequest { span, .. }| {
         let counting = Arc::clone(&counting);
         async move { Ok(ExcerptResponse { excerpt: counting.excerpt(span).await, samples: Vec::new() }) }
@@ -57,6 +57,9 @@ pub(super) fn routes(routes: Routes, accounting: &Arc<Accounting>) -> Routes {
             ready(Ok(listing.turns.list(after)))
         })
         .rpc::<AskExcerpt, _, _>(&[Role::Router], excerpt)
+        .rpc::<AskHandedOver, _, _>(&[Role::Router], move |_, ExcerptRequest { span, .. }| {
+            ready(Ok(handing_over.handed_over(span)))
+        })
 }
 
 /// Answers them on the admin port. In plain JSON, a turn would cost more time than routing its request.
@@ -86,6 +89,12 @@ impl Link {
                 codec::decode(&BASE64_STANDARD.decode(list).ok()?).ok()
             }
         }
+    }
+
+    /// `None`: it does not tell. Routers without a fabric have no nodes that could count a prompt twice.
+    async fn handed_over(&self, span: Span) -> Option<Excerpt> {
+        let Self::Fabric(fabric, target) = self else { return None };
+        fabric.call::<AskHandedOver>(target, &ExcerptRequest { span, nodes: 0 }, COUNTS_WITHIN).await.ok()
     }
 
     async fn excerpt(&self, span: Span) -> Result<Excerpt, String> {

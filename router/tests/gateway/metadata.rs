@@ -24,7 +24,7 @@ use crate::cluster::{CHAT, Cluster, chat, contract, endpoint, soon, until};
 use crate::engine::Engine;
 use crate::prefix::{asked, is, prompt};
 
-const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 /// An address at which nothing listens.
 const NOWHERE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9));
 
@@ -113,7 +113,7 @@ pub(crate) fn spec(name: &str, engine: &Engine, on: &str) -> EndpointSpec {
 }
 
 /// Has a node report that it stored the first blocks of a prompt.
-async fn store(node: &MetadataClient, holder: &HolderGrant, tokens: &[u32], blocks: usize) {
+pub(crate) async fn store(node: &MetadataClient, holder: &HolderGrant, tokens: &[u32], blocks: usize) {
     store_under(&contract().model_key, node, holder, tokens, blocks).await;
 }
 

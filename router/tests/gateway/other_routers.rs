@@ -2,18 +2,21 @@
 
 use std::any::Any;
 
+use serde_json::{Value, json};
 use tempfile::TempDir;
+use weft_metadata_client::MetadataClient;
 use weft_service::certs::Ca;
-use weft_types::Role;
+use weft_types::{EndpointSpec, HolderGrant, Role};
 
-use crate::cluster::{CHAT, Cluster, chat};
+use crate::cluster::{CHAT, COMPLETIONS, Cluster, chat, text};
 use crate::engine::Engine;
-use crate::metadata::{free, identity, join, member, node, put};
+use crate::metadata::{DEADLINE, free, identity, join, member, node, put, spec, store};
 
 /// Two routers, and two engines of the same node.
 struct Shared {
     routers: [Cluster; 2],
     engines: [Engine; 2],
+    node: (MetadataClient, HolderGrant),
     _kept: (TempDir, Box<dyn Any>),
 }
 
@@ -37,14 +40,14 @@ impl Shared {
         let routers = [router(0).await, router(1).await];
         let engines = [Engine::start().await, Engine::start().await];
         let n1 = node(folder.path(), &ca, "n1", addr);
-        join(&n1, "n1").await;
+        let holder = join(&n1, "n1").await;
         put(&n1, "e1", &engines[0], "n1").await;
         put(&n1, "e2", &engines[1], "n1").await;
         for router in &routers {
             router.metric("weft_router_endpoints{state=\"healthy\"} 2").await;
             router.metric("weft_router_other_routers 1").await;
         }
-        Self { routers, engines, _kept: (folder, Box::new((metadata, n1))) }
+        Self { routers, engines, node: (n1, holder), _kept: (folder, Box::new(metadata)) }
     }
 
     /// Sends a request to each router, the second one once it knows of the first. Returns whether both came to the same
@@ -95,4 +98,45 @@ async fn a_document_that_the_other_router_has_sent_is_not_computed_by_a_second_e
         same += u32::from(shared.gather(&format!("{number} ").repeat(5000)).await);
     }
     assert!(same >= ROUNDS - 1, "{same} of {ROUNDS}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_router_reports_just_the_prompts_that_one_has_handed_over() {
+    let Shared { routers, engines: [e1, e2], node: (node, holder), .. } = &mut Shared::start().await;
+    let mut computes = Engine::start().await;
+    let url = format!("{}#prefill", computes.url());
+    node.put_endpoint(&EndpointSpec { url, ..spec("p", &computes, "n1") }, DEADLINE).await.unwrap();
+    routers[0].metric("weft_router_endpoints{state=\"healthy\"} 3").await;
+    // A prompt is only handed over by an engine that has other requests.
+    let mut busy = Vec::new();
+    let mut asked = async || {
+        tokio::select! {
+            asked = e1.asked() => asked,
+            asked = e2.asked() => asked,
+        }
+    };
+    for number in 0..4 {
+        busy.push((routers[0].posting(CHAT, &chat(&number.to_string(), true)), asked().await));
+    }
+    let prompt: Vec<u32> = (300..3301).collect();
+    let answering = routers[0].posting(COMPLETIONS, &json!({"model": "sim-8b", "prompt": prompt}).to_string());
+    let _computing = computes.asked().await;
+    store(node, holder, &prompt, 46).await;
+    busy.push((answering, asked().await));
+    let (answering, asked): (Vec<_>, Vec<_>) = busy.into_iter().unzip();
+    for asked in asked {
+        asked.answer_json("{}");
+    }
+    for answering in answering {
+        text(answering.await.unwrap()).await;
+    }
+    routers[0].metric("weft_router_in_flight_requests 0").await;
+    for router in routers.iter() {
+        let findings: Value = serde_json::from_str(&router.admin("/report/findings").await).unwrap();
+        let requests = |member: &str| -> u64 {
+            let rows = findings[member].as_object().unwrap().values().flat_map(|it| it["rows"].as_array().unwrap());
+            rows.map(|row| row[1]["requests"].as_u64().unwrap()).sum()
+        };
+        assert_eq!([requests("routers"), requests("handed_over")], [5, 1], "{findings}");
+    }
 }
