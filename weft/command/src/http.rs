@@ -15,12 +15,21 @@ const BODY_MAX: usize = 16 << 20;
 
 /// Sends a GET request. Returns the status and the body as text.
 pub async fn get(url: &str) -> anyhow::Result<(u16, String)> {
-    let (head, text) = get_with_head(url).await?;
+    get_within(url, DEADLINE).await
+}
+
+/// The same for a page that takes longer to make.
+pub(crate) async fn get_within(url: &str, deadline: Duration) -> anyhow::Result<(u16, String)> {
+    let (head, text) = request(url, deadline).await?;
     Ok((head.status.as_u16(), text))
 }
 
 /// Sends a GET request. Returns the head and the body as text.
 pub async fn get_with_head(url: &str) -> anyhow::Result<(http::response::Parts, String)> {
+    request(url, DEADLINE).await
+}
+
+async fn request(url: &str, deadline: Duration) -> anyhow::Result<(http::response::Parts, String)> {
     let uri = url.parse().with_context(|| format!("'{url}' is not a URL"))?;
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
     let answer = async {
@@ -28,5 +37,5 @@ pub async fn get_with_head(url: &str) -> anyhow::Result<(http::response::Parts, 
         let body = Limited::new(body, BODY_MAX).collect().await.map_err(anyhow::Error::from_boxed)?;
         Ok((head, String::from_utf8_lossy(&body.to_bytes()).into_owned()))
     };
-    tokio::time::timeout(DEADLINE, answer).await.with_context(|| format!("{url}: no answer within {DEADLINE:?}"))?
+    tokio::time::timeout(deadline, answer).await.with_context(|| format!("{url}: no answer within {deadline:?}"))?
 }

@@ -12,10 +12,12 @@ use crate::table::{Table, brief_time, counted, printable};
 const BAR: f64 = 32.0;
 /// Most rows of a table.
 const ROWS_MAX: usize = 10;
+/// Longest wait for findings. Gathering them waits 3 s for a router that hangs, and replays samples, for one caller at a time.
+const FINDINGS_WITHIN: Duration = Duration::from_secs(30);
 
 /// What a router or a node with this admin URL gathers from its cluster.
 pub async fn findings(url: &str, span: Span) -> anyhow::Result<Findings> {
-    match http::get(&format!("{url}/report/findings?{}", span.as_query())).await? {
+    match http::get_within(&format!("{url}/report/findings?{}", span.as_query()), FINDINGS_WITHIN).await? {
         (200, text) => {
             serde_json::from_str(&text).with_context(|| format!("{url}: its counts are those of another release"))
         }
@@ -129,4 +131,28 @@ fn table<T>(title: &str, heads: &[&str], rows: &[T], cells: impl Fn(&T) -> Vec<S
         String::new()
     };
     format!("{title}{more}\n  {}\n", table.to_string().trim_end().replace('\n', "\n  "))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn findings_may_take_longer_than_other_pages() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let asking = tokio::spawn(async move { findings(&url, Span { since: 60, until: 0 }).await });
+        let (mut stream, _) = listener.accept().await.unwrap();
+        assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+        tokio::time::pause();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        tokio::time::resume();
+        let body = serde_json::to_string(&Findings::default()).unwrap();
+        let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(response.as_bytes()).await.unwrap();
+        assert_eq!(asking.await.unwrap().unwrap(), Findings::default());
+    }
 }
