@@ -34,7 +34,7 @@ pub(super) fn read(model: &ModelConfig, hub: &Hub) -> Result<Tokenizer, BindErro
         return Ok(cached.ok_or("its tokenizer has not been downloaded yet"));
     };
     match load(&model.name, folder) {
-        Err(error @ TokensError::Tokenizer(_)) => {
+        Err(error @ (TokensError::Tokenizer(_) | TokensError::Damaged(_))) => {
             error!(
                 model = %model.name,
                 "requests for a model are routed without its tokenizer: {error}. Please report this line with the version"
