@@ -16,7 +16,7 @@ use std::thread::available_parallelism;
 
 use clap::{CommandFactory, FromArgMatches};
 use tokio::runtime::{Builder, Runtime};
-use weft_allocator::Allocator;
+use weft_allocator::{Allocator, purge_periodically};
 use weft_command::run::{ended, run};
 // The commands use these as `crate::table` and so on.
 use weft_command::{fault, http, output, table, up};
@@ -35,6 +35,7 @@ fn main() -> ExitCode {
         }
         let given = lab::listed(Cli::command()).get_matches();
         let command = Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit()).command;
+        purge_periodically().expect("a process that just began can have threads");
         run(runtime(&command), run_command(command))
     })
 }

@@ -14,6 +14,7 @@
 
 mod class;
 mod kept;
+mod purge;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::NonNull;
@@ -24,6 +25,7 @@ use libmimalloc_sys::{
 
 use crate::class::Class;
 use crate::kept::Kept;
+pub use crate::purge::purge_periodically;
 
 /// For `#[global_allocator]`.
 #[derive(Clone, Copy, Debug)]
