@@ -322,6 +322,10 @@ impl World {
         if !matches!(place, Place::Engine(_)) {
             clock::give(&mut command, &self.plan.clock_file(place))?;
         }
+        if rustix::thread::transparent_huge_pages_are_disabled()? {
+            // mimalloc 3.7 reads only the system's setting, and would return memory to it only in whole huge pages.
+            command.env("MIMALLOC_ALLOW_THP", "0");
+        }
         if self.upgraded.contains(&place) {
             command.env(NEXT_RELEASE.0, NEXT_RELEASE.1);
         }
