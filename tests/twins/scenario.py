@@ -57,6 +57,15 @@ class Scenario:
             actions = chance.choice(self.rounds[rounds // 2 :]).actions
             actions.insert(chance.randrange(len(actions)), Action("fault", ("break_hook", chance.random())))
 
+    def node_faults(self) -> list[set[str]]:
+        """Return those that are present at some time of each round. One lasts until the next begins."""
+        present, faults = [], []
+        for each in self.rounds:
+            begun = [action.arguments[0] for action in each.actions if action.name == "fault"]
+            faults = faults[-1:] + [fault for fault in begun if fault in NODE_FAULTS]
+            present.append(set(faults))
+        return present
+
     def _round(self) -> Round:
         chance = self._chance
         actions = [self._between_rounds() for _ in range(chance.randrange(3))]

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import logging
+import math
 import os
 import random
 import tempfile
@@ -22,7 +23,7 @@ from weft_kv.vllm.worker import WorkerHalf
 from classes import LAYERS, ClassesTwin
 from faults import Faults
 from player import LatePlayer, Player, Record
-from scenario import NODE_FAULTS, Scenario
+from scenario import Scenario
 from stream import STREAM
 from verdict import calm_costs, differences, excesses
 
@@ -34,13 +35,18 @@ KEPT_SEEDS = [210, 587, 887] if SEEDS > 1 else []
 TOKENS_PER_SECOND = 2000
 """What the connector measures: a large model's pace. The classes compute nothing, so sooner than a recalled block returns."""
 
+AMPLE_PAGES = 2000
+"""A device that evicts nothing."""
+DISPLACED_SHARE = 0.02
+"""Of the rounds in which saves wait on a smaller one, so many may exceed the bound on computed tokens."""
+
 
 def draw(seed: int) -> tuple[Scenario, str, dict, dict]:
     """Return a scenario, a kind of model, and settings of vLLM and of weft."""
     chance = random.Random(f"engine {seed}")
     kind, adapters = chance.choice(("full", "full", "window", "recurrent")), chance.choice((0, 0, 8))
     vllm = {
-        "num_gpu_blocks_override": chance.choice((140, 250, 2000)),
+        "num_gpu_blocks_override": chance.choice((140, 250, AMPLE_PAGES)),
         "max_num_seqs": chance.choice((4, 32)),
         "max_num_batched_tokens": chance.choice((512, 16384)),
         "async_scheduling": chance.random() < 0.5,
@@ -76,13 +82,17 @@ def allow_for_late_arrivals(twin: ClassesTwin, scenario: Scenario, alone: Record
 
 def allow_for_skipped_tails(scenario: Scenario, alone: Record, with_weft: Record) -> None:
     """A load that passes a branch leaves no tail there on the device. If the node is down in the next round, that is computed."""
-    faults, loaded = [], 0
-    for each, expected, got in zip(scenario.rounds, alone.costs, with_weft.costs, strict=True):
-        begun = [action.arguments[0] for action in each.actions if action.name == "fault"]
-        faults = faults[-1:] + [fault for fault in begun if fault in NODE_FAULTS]
-        if {"hang", "kill"} & set(faults):
+    loaded = 0
+    for faults, expected, got in zip(scenario.node_faults(), alone.costs, with_weft.costs, strict=True):
+        if {"hang", "kill"} & faults:
             expected["computed_tokens"] += loaded
         loaded = got["loaded_tokens"]
+
+
+def rounds_of_waiting_saves(scenario: Scenario) -> list[int]:
+    """Return the calm rounds in which saves keep their pages for many steps."""
+    rounds = enumerate(zip(scenario.rounds, scenario.node_faults(), strict=True))
+    return [number for number, (each, faults) in rounds if each.is_calm and {"hang", "slow_copies"} & faults]
 
 
 class Twins(unittest.TestCase):
@@ -123,7 +133,8 @@ class Twins(unittest.TestCase):
         # Injected faults are logged as errors. The node tells whether there were others.
         logging.getLogger("vllm.weft").disabled = SEEDS > 1
         self.alone, self.with_weft = Counter(), Counter()
-        self.dropped_copies = 0
+        self.dropped_copies = self.waiting_rounds = 0
+        self.displaced = []
         for seed in (*range(FIRST_SEED, FIRST_SEED + SEEDS), *KEPT_SEEDS):
             with self.subTest(seed=seed), contextlib.ExitStack() as stack:
                 self.compare(seed, stack)
@@ -131,7 +142,13 @@ class Twins(unittest.TestCase):
                 print(f"{seed + 1 - FIRST_SEED} of {SEEDS} seeds", flush=True)
         print("With weft, and without:", {cost: (count, self.alone[cost]) for cost, count in self.with_weft.items()})
         print(f"{self.dropped_copies:.0f} blocks have left the node while the device had them")
+        print(
+            f"{len(self.displaced)} of {self.waiting_rounds} rounds with waiting saves exceed the bound",
+            *self.displaced,
+            sep="\n",
+        )
         if SEEDS > 1:
+            self.assertLessEqual(len(self.displaced), math.ceil(DISPLACED_SHARE * self.waiting_rounds))
             self.assertFalse(excesses(self.alone, self.with_weft))
             self.assertGreater(self.with_weft["loaded_tokens"], 0.02 * self.alone["computed_tokens"], "weft has hardly loaded")
             self.assertGreater(self.dropped_copies, 0, "nothing had to be written back")
@@ -157,7 +174,12 @@ class Twins(unittest.TestCase):
             allow_for_late_arrivals(twins[0], scenario, alone)
             if kind != "full":
                 allow_for_skipped_tails(scenario, alone, with_weft)
-        if found := list(differences(scenario, alone, with_weft)):
+        waiting = rounds_of_waiting_saves(scenario) if vllm["num_gpu_blocks_override"] < AMPLE_PAGES else []
+        self.waiting_rounds += len(waiting)
+        counted = tuple(f"computed_tokens in round {number}:" for number in waiting)
+        found = list(differences(scenario, alone, with_weft))
+        self.displaced += [f"seed {seed}: {one}" for one in found if one.startswith(counted)]
+        if found := [one for one in found if not one.startswith(counted)]:
             self.fail("\n".join([f"{kind} {vllm} {weft}", *found[:8]]))
 
         self.dropped_copies += node.metric("weft_node_dropped_copies_total")
