@@ -13,7 +13,7 @@ mod told;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::net::UnixListener;
@@ -192,12 +192,11 @@ impl Node {
         let resp =
             open_resp(&basis, &tiers, Some(&fetcher).filter(|fetcher| fetcher.has_sources()), clustered.as_ref())
                 .await?;
-        let is_restart = boot.incarnation > Incarnation::new(1);
         let shared = Arc::new(Shared {
             descriptions: Descriptions::start(tiers.clone(), &tasks),
             node: config.name,
             incarnation: boot.incarnation,
-            returned_by: Instant::now() + if is_restart { RETURN_WITHIN } else { Duration::ZERO },
+            returned_by: OnceLock::new(),
             policy,
             tiers,
             quarantine: Quarantine::new(metrics.quarantined_slots.clone(), tasks.clone()),
@@ -368,6 +367,9 @@ async fn open_resp(
 /// Serves each engine that connects, from when the node has `caught_up` until it drains.
 async fn accept(shared: Arc<Shared>, listener: UnixListener, caught_up: CancellationToken, tasks: TaskTracker) {
     shared.draining.run_until_cancelled(caught_up.cancelled()).await;
+    if shared.incarnation > Incarnation::new(1) {
+        _ = shared.returned_by.set(Instant::now() + RETURN_WITHIN);
+    }
     let seats = Arc::new(Semaphore::new(SESSIONS_MAX));
     let backoff = AcceptBackoff::new("engines");
     let mut session = 0;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout_at};
 use weft_metadata_client::MetadataClient;
 use weft_transport::{CallError, Fabric, Target};
 use weft_types::rpc::Method;
@@ -12,6 +12,9 @@ use weft_types::{NodeId, NodeSpec, Role};
 /// Longest wait for the roster. Then the last one has to do.
 const ROSTER_WITHIN: Duration = Duration::from_secs(1);
 
+/// How long a starting node tries to get its first roster: longer than an election takes.
+const LISTED_WITHIN: Duration = Duration::from_secs(5);
+
 /// This node's way to the others.
 #[derive(Debug)]
 pub(crate) struct OtherNodes {
@@ -19,11 +22,12 @@ pub(crate) struct OtherNodes {
     pub(crate) metadata: MetadataClient,
     control: Fabric,
     listed: Mutex<(Option<Instant>, Vec<NodeSpec>)>,
+    started: Instant,
 }
 
 impl OtherNodes {
     pub(crate) fn new(me: NodeId, metadata: MetadataClient, control: Fabric) -> Self {
-        Self { me, metadata, control, listed: Mutex::default() }
+        Self { me, metadata, control, listed: Mutex::default(), started: Instant::now() }
     }
 
     /// Those of a roster of at most this age, if metadata answers.
@@ -34,6 +38,16 @@ impl OtherNodes {
             *self.listed.lock() = (Some(Instant::now()), roster.nodes.into_values().collect());
         }
         self.listed.lock().1.clone()
+    }
+
+    /// Waits until metadata has listed them once, but only during the node's first seconds.
+    pub(crate) async fn await_first_list(&self) {
+        let asking = async {
+            while self.list(Duration::MAX).await.is_empty() && !self.is_listed() {
+                sleep(LISTED_WITHIN / 20).await;
+            }
+        };
+        _ = timeout_at(self.started + LISTED_WITHIN, asking).await;
     }
 
     /// Whether metadata has ever listed them.

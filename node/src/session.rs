@@ -17,7 +17,7 @@ mod requests;
 mod turn;
 mod verdicts;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use prometheus::IntGauge;
@@ -63,8 +63,8 @@ pub(crate) struct Shared {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
     /// When all engines that were attached before a restart should be back. Engines that kept no memory have to wait
-    /// until then.
-    pub(crate) returned_by: Instant,
+    /// until then. Set when a restarted node lets engines in.
+    pub(crate) returned_by: OnceLock<Instant>,
     pub(crate) policy: SocketPolicy,
     pub(crate) tiers: Tiers,
     pub(crate) quarantine: Arc<Quarantine>,

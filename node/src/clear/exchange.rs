@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use weft_types::{NodeSpec, control_message, methods};
 
 use super::log::{ClearLog, ClearNumbers};
@@ -20,9 +20,6 @@ use crate::other_nodes::OtherNodes;
 
 /// Nodes that are asked at the start, and before a clear counts as expired.
 const WITNESSES: usize = 8;
-
-/// How long a starting node tries to get the list of nodes.
-const LISTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Longest wait for a node's numbers, and for some of its clears.
 const NUMBERS_WITHIN: Duration = Duration::from_secs(2);
@@ -96,12 +93,8 @@ pub(crate) struct Exchange {
 impl Exchange {
     /// Gets all that the node has missed while it was down, if others answer.
     pub(crate) async fn catch_up(&self) {
-        let until = Instant::now() + LISTED_WITHIN;
-        while let Some(others) = &self.others
-            && !others.is_listed()
-            && Instant::now() < until
-        {
-            tokio::join!(others.list(Duration::ZERO), sleep(LISTED_WITHIN / 20));
+        if let Some(others) = &self.others {
+            others.await_first_list().await;
         }
         self.refresh().await;
     }

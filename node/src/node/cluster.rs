@@ -47,7 +47,7 @@ pub(super) struct Clustered {
     bulk: Network,
     /// Set once the node serves, if it pools its memory.
     lodger: OnceLock<Arc<Lodger>>,
-    is_restart: bool,
+    pub(super) is_restart: bool,
 }
 
 impl Clustered {

@@ -41,7 +41,12 @@ impl Told {
         tasks.spawn(Arc::clone(&notices).keep_saved());
         let told = Self { notices, healing, clears, exchange: Arc::new(exchange), caught_up: CancellationToken::new() };
         let Self { healing, clears, exchange, caught_up, .. } = told.clone();
+        let restarted = clustered.filter(|it| it.is_restart).map(|it| Arc::clone(&it.others));
         tasks.spawn(async move {
+            // Engines bring the memory of the last daemon, which may have blocks that were cleared since.
+            if let Some(others) = restarted {
+                others.await_first_list().await;
+            }
             spreader.catch_up().await;
             healing.judge();
             exchange.take_first_notices().await;

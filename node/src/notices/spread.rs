@@ -17,7 +17,7 @@ use super::{NoticeSet, Notices};
 use crate::object::Objects;
 use crate::other_nodes::OtherNodes;
 
-/// Longest that a node waits for notices when it starts. It serves no blocks meanwhile.
+/// Longest that a node waits for notices when it starts, beyond its wait for the roster. It serves no blocks meanwhile.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(1);
 
 /// Nodes that it asks then, and how many answers it waits for: one may be from a node that was down, too.
@@ -83,7 +83,7 @@ impl Spreader {
     /// Gets what this node has missed, as far as others answer in time.
     pub(crate) async fn catch_up(&self) {
         let of_nodes = async {
-            let mut nodes = self.nodes(Duration::ZERO).await;
+            let mut nodes = self.nodes(COMPARE_EVERY).await;
             nodes.shuffle(&mut rand::rng());
             let asked: FuturesUnordered<_> = nodes.iter().take(CATCH_UP_ASKED).map(|node| self.compare(node)).collect();
             asked.filter_map(std::future::ready).take(CATCH_UP_ANSWERS).count().await

@@ -101,10 +101,12 @@ async fn admit(
         }
         _ => return Err(FrameError::Unexpected { kind: frame.kind }.into()),
     });
-    if kept.is_empty() {
+    if kept.is_empty()
+        && let Some(returned_by) = shared.returned_by.get()
+    {
         // Lets the engines from before a restart attach first. Otherwise, one with a wrong configuration might get
         // ahead, and they would be refused.
-        drop(timeout_at(shared.returned_by, shared.draining.cancelled()).await);
+        drop(timeout_at(*returned_by, shared.draining.cancelled()).await);
     }
     let part = check(shared, newcomer)?;
     let made_by = Instant::now() + HELLO_WAIT;

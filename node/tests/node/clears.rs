@@ -341,6 +341,29 @@ async fn an_engine_brings_all_but_the_cleared_blocks_to_the_next_daemon() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_engine_loads_no_cleared_blocks_from_a_daemon_that_starts_during_an_election() {
+    let mut site = Site::new(|_| {});
+    site.start(0).await;
+    site.start(1).await;
+    let engine = backing_engine(&site).await;
+    site.stop(0).await;
+    eventually(async || (!engine.is_attached()).then_some(())).await;
+    site.clear(Some(prompt(3)), None).await;
+    let group = site.fleet.group.clone();
+    group.silence().await;
+    let election = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        group.serve();
+    };
+    let first_loads = async {
+        eventually(async || engine.is_attached().then_some(())).await;
+        [engine.load(&prompt(3), DEADLINE).await.len(), engine.load(&prompt(4), DEADLINE).await.len()]
+    };
+    let ((), (), loaded) = tokio::join!(site.start(0), election, first_loads);
+    assert_eq!(loaded, [0, 4]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_bucket_tells_a_clear_only_to_its_own_cluster() {
     let bucket = tempfile::tempdir().unwrap();
     let object = serde_json::json!({"url": format!("file://{}", bucket.path().display()), "size": "1GiB"});

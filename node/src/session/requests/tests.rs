@@ -1,6 +1,7 @@
 //! An engine that is served without a socket: its requests are encoded in advance.
 
 use std::future::ready;
+use std::sync::OnceLock;
 
 use prometheus::Registry;
 use tokio::runtime::Handle;
@@ -45,7 +46,7 @@ fn node() -> Arc<Shared> {
         ),
         node: "node".parse().unwrap(),
         incarnation: Incarnation::new(1),
-        returned_by: Instant::now(),
+        returned_by: OnceLock::new(),
         policy: SocketPolicy::default(),
         tiers,
         quarantine: Quarantine::new(metrics.quarantined_slots.clone(), tasks.clone()),
