@@ -12,11 +12,10 @@ use super::run::{Holders, Reaches, Run, Tags};
 
 #[derive(Debug)]
 pub(super) struct Runs {
-    /// Slots with the [label](Self::label) of a run and its parts. A slot with the label of another round is free. Unlike
-    /// structs, tuples of zeros are not written when they are allocated.
+    /// Slots with the [label](Self::label) of a run and its parts. A slot with the label of another round is free.
     slots: Vec<(u64, Tags, Holders, Reaches)>,
     len: usize,
-    /// Never zero, which is the round of slots that were never written.
+    /// Never zero, which is the round of unused slots.
     round: u8,
     /// Random odd factor that fingerprints are multiplied by. Without it, callers who can compute fingerprints could
     /// have all of theirs collide.
@@ -87,10 +86,13 @@ impl Runs {
 }
 
 impl Default for Runs {
-    /// An empty table of its full size, since growing it would block all requests for milliseconds. Zeroed memory is
-    /// not taken from the system until it is written.
+    /// An empty table of its full size, since growing it would block all requests for milliseconds.
+    ///
+    /// Its slots are not all zeros, which the system would provide only when they are written. Each new run would then take a
+    /// page of its own, and a quiet router would grow for hours as if it leaked.
     fn default() -> Self {
-        Self { slots: vec![Default::default(); Self::SLOTS], len: 0, round: 1, factor: rand::random::<u64>() | 1 }
+        let unused = (u64::MAX << u8::BITS, Tags::default(), Holders::default(), Reaches::default());
+        Self { slots: vec![unused; Self::SLOTS], len: 0, round: 1, factor: rand::random::<u64>() | 1 }
     }
 }
 
@@ -120,5 +122,22 @@ mod tests {
             runs.clear();
             assert_eq!((runs.contains(7), runs.contains(0), runs.len()), (false, false, 0), "{round}");
         }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn filling_a_table_takes_no_more_memory() {
+        // The tenth field in proc_pid_stat(5), which is the eighth after the name.
+        let page_faults = || -> usize {
+            let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+            stat.rsplit_once(')').unwrap().1.split_whitespace().nth(7).unwrap().parse().unwrap()
+        };
+        let mut tables: Vec<_> = (0..64).map(|_| Runs::default()).collect();
+        let before = page_faults();
+        for runs in &mut tables {
+            (0..History::GENERATION_RUNS as u64).for_each(|key| runs.insert(key, Run::default()));
+        }
+        let faults = page_faults() - before;
+        assert!(faults < tables.len(), "{faults} page faults");
     }
 }
