@@ -243,6 +243,7 @@ fn verdict(all: &Tally, has_nodes: bool, price: Option<f64>) -> String {
                 percent(share(tokens, computed))
             ),
         },
+        0 if all.hit_tokens() == 0 => "weft's cache saved nothing: no prompt had a hit.".to_owned(),
         0 => "weft's cache saved nothing: the engines had all hits in their own caches.".to_owned(),
         _ if all.saved_seconds == 0.0 => format!("weft saved {saved}. Their speed is not known yet."),
         _ if net_seconds <= 0.0 => {

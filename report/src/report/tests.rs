@@ -46,6 +46,14 @@ fn the_verdict_is_net_of_loads_and_says_if_that_is_nothing() {
 }
 
 #[test]
+fn the_verdict_credits_the_engines_own_caches_only_if_they_had_hits() {
+    let mut tally = excerpt(1, 0, 0).rows.remove(0).1;
+    assert!(verdict(&tally, true, None).ends_with("the engines had all hits in their own caches."));
+    tally.sources[Source::Device as usize] = 0;
+    assert!(verdict(&tally, true, None).ends_with("no prompt had a hit."));
+}
+
+#[test]
 fn a_router_counts_once_however_many_have_asked_it() {
     let mut findings = Findings::of(vec![Ok(excerpt(1, 0, 0)), Ok(excerpt(2, 0, 0))], Vec::new());
     findings.merge(Findings::of(vec![Ok(excerpt(2, 0, 0)), Err("router 3".to_owned())], Vec::new()));
