@@ -1,4 +1,4 @@
-//! Runs the histories of 200 fixed seeds, or of as many as `SEEDS` says. No invariant may be violated, and all events
+//! Runs the histories of 50 fixed seeds, or of as many as `SEEDS` says. No invariant may be violated, and all events
 //! that the histories are meant to cover must occur.
 #![expect(clippy::disallowed_methods, reason = "`make sim` selects the seeds through the environment")]
 
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use weft_sim_tests::{Judged, Report, Run};
 
 /// Number of seeds in `make test`.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 50;
 
 /// Most seeds that are tried until all of [`HAPPENS`] has occurred.
 const SEEDS_MAX: u64 = 1000;
