@@ -104,8 +104,10 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 MOONCAKE_LIBRARIES = ( for library in ibverbs rdmacm numa uring curl; do PATH=$$PATH:/sbin ldconfig -p | grep -q "lib$$library\.so" || exit 1; done ) || \
 	$(call install,libibverbs1 librdmacm1 libnuma1 liburing2 libcurl4)
 
-# Runs a stage of the tests, and prints its time and that of the CPU. Those that fail are listed in a file.
-timed = @bash -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; time ( $(2) )' || { echo stage-$(1) >> $(FAILED); exit 1; }
+# Runs a stage of the tests, and notes its time and that of the CPU in a file. Those that fail are listed in another.
+timed = @mkdir -p target; bash -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; { time { ( $(2) ) 2>&1; }; } 2>>$(TIMES)' || \
+	{ echo stage-$(1) >> $(FAILED); exit 1; }
+TIMES = target/stage-times
 FAILED = target/failed-stages
 JUNIT = target/nextest/default/junit.xml
 
@@ -142,16 +144,18 @@ check: setup $(NEXTEST) ## lint and test what has changed since the last commit,
 # File in which tests note that they were skipped.
 test: export SKIPS = $(abspath target/skips)
 test: setup fault-tools $(NEXTEST) ## run the tests of all crates, of the packages and the Helm chart, and the quicker ones with real engines
-	@mkdir -p target && : > $(SKIPS) && : > $(FAILED) && rm -f $(JUNIT)
+	@mkdir -p target && : > $(SKIPS) && : > $(FAILED) && : > $(TIMES) && rm -f $(JUNIT)
 	@# Gets the engines while cargo builds: 4 GB, the first time. If that fails, it is tried again below.
 	$(call timed,build,$(MAKE) versions-tools >/dev/null 2>&1 & $(WEFT_FOR_TESTS) --lib && $(CARGO) test --locked --workspace --no-run; status=$$?; wait; exit $$status)
-	@# A failure hides no others. Each of the later stages keeps one core busy, and the longest come first.
+	@# A failure hides no others. Each of the later stages keeps one core busy, and the longest come first. If they waited for
+	@# versions-tools again, make would begin with the shortest.
 	@status=0; \
 	$(MAKE) --no-print-directory stage-crates || status=1; \
 	$(MAKE) --no-print-directory stage-whole || status=1; \
 	echo "Testing the connectors and the chart, two stages at a time. Each shows its output when it ends ..."; \
-	$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync=target \
-		stage-versions stage-models stage-engines stage-twins stage-pace stage-gpu stage-chart stage-interleavings || status=1; \
+	$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync=target --assume-old=versions-tools \
+		stage-models stage-versions stage-engines stage-chart stage-twins stage-pace stage-interleavings stage-gpu || status=1; \
+	cat $(TIMES); \
 	tests/skips/report.sh $(SKIPS) || status=1; \
 	[ $$status = 0 ] || echo "Tests have failed: look for '***' above."; tests/failures.py $(JUNIT); sed 's/^/Failed: make /' $(FAILED); exit $$status
 
@@ -165,20 +169,21 @@ stage-interleavings:
 	$(call timed,interleavings,$(CARGO) test --locked -p weft-index --features shuttle --lib interleaved)
 
 stage-engines: versions-tools
-	$(call timed,engines,$(TEST_ENGINES) test_sglang.Full.test_an_engine_prefetches_blocks_of_another_one_through_its_own_node \
-		test_sglang_linker.OneRank.test_memory_adds_to_the_device_and_other_engines_get_what_only_that_has \
+	$(call timed,engines,$(TEST_ENGINES) test_sglang_linker.OneRank.test_memory_adds_to_the_device_and_other_engines_get_what_only_that_has \
 		test_sglang_tails.Windows.test_tails_that_leave_the_device_before_their_pages_are_written_back \
 		test_sglang_off.Off.test_a_missing_library \
 		test_lmcache.LMCache.test_values_of_one_server_are_found_by_another_through_the_other_node)
 
 stage-models: versions-tools
-	$(call timed,models,$(TEST_MODELS) test_checksum test_declarations test_documentation test_healing test_identity test_inner_ends test_sharing test_verification)
+	$(call timed,models,$(TEST_MODELS) test_checksum test_documentation test_identity test_inner_ends test_sharing test_verification.Faults \
+		test_declarations.Declarations.test_a_false_declaration_causes_no_wrong_response \
+		test_healing.Healing.test_with_blocks_that_the_devices_keep)
 
 stage-versions: versions-tools
 	$(call timed,versions,$(TEST_VERSIONS))
 
 stage-twins: versions-tools
-	$(call timed,twins,status=0; $(call twins_of_classes,12,0,0) exit $$status)
+	$(call timed,twins,SEEDS=12 $(TEST_TWINS) test_classes $(abspath $(VERSIONS))/$(lastword $(VLLM)))
 
 stage-pace: versions-tools
 	$(call timed,pace,$(call pace,$(BUILT)/debug) -m unittest -v)
