@@ -147,13 +147,24 @@ impl Account {
 
     /// Every way in which just enough leases may have expired before `end` for a new lease to fit.
     fn making_room(&self, shared: Shared, end: u64) -> Vec<Self> {
-        if self.tenant.is_none() || self.takes(shared) {
-            return self.tenant.iter().map(|_| self.clone()).collect();
+        let by_leases = |one: &Self, other: &Self| one.leases.keys().cmp(other.leases.keys());
+        let mut ways = Vec::new();
+        // Each round ends one more lease. Its accounts are deduplicated, or every order of expiries would be tried.
+        let mut accounts: Vec<Self> = self.tenant.iter().map(|_| self.clone()).collect();
+        while !accounts.is_empty() {
+            let mut fewer = Vec::new();
+            for account in accounts {
+                if account.takes(shared) {
+                    ways.push(account);
+                } else {
+                    fewer.extend(account.leases.keys().filter_map(|tag| account.without(*tag, end)));
+                }
+            }
+            fewer.sort_by(by_leases);
+            fewer.dedup();
+            accounts = fewer;
         }
-        let fewer = self.leases.keys().filter_map(|tag| self.without(*tag, end));
-        let mut ways: Vec<Self> = fewer.flat_map(|account| account.making_room(shared, end)).collect();
-        ways.sort_by(|one, other| one.leases.keys().cmp(other.leases.keys()));
-        ways.dedup();
+        ways.sort_by(by_leases);
         ways
     }
 
