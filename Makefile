@@ -163,13 +163,14 @@ stage-crates:
 	$(call timed,crates,$(NEXTEST) nextest run --locked --workspace)
 
 stage-whole: versions-tools
-	$(call timed,whole,status=0; $(TEST_WHOLE) || status=1; $(TEST_WHOLE) --engine sglang --first 1 && exit $$status)
+	$(call timed,whole,$(TEST_WHOLE))
 
 stage-interleavings:
 	$(call timed,interleavings,$(CARGO) test --locked -p weft-index --features shuttle --lib interleaved)
 
 stage-engines: versions-tools
-	$(call timed,engines,$(TEST_ENGINES) test_sglang_linker.OneRank.test_memory_adds_to_the_device_and_other_engines_get_what_only_that_has \
+	$(call timed,engines,$(TEST_ENGINES) test_sglang.Full.test_an_engine_prefetches_blocks_of_another_one_through_its_own_node \
+		test_sglang_linker.OneRank.test_memory_adds_to_the_device_and_other_engines_get_what_only_that_has \
 		test_sglang_tails.Windows.test_tails_that_leave_the_device_before_their_pages_are_written_back \
 		test_sglang_off.Off.test_a_missing_library \
 		test_lmcache.LMCache.test_values_of_one_server_are_found_by_another_through_the_other_node)
