@@ -241,6 +241,10 @@ impl Fetcher {
                 Clues { hinted: std::mem::take(&mut hinted), trail: trail.clone(), front: std::mem::take(&mut front) };
             own.add(self.fetch_from_peers(arena, owner, rest, asked_ahead, limits, (&prefix[..next], clues)));
             let flight = self.flights.of(&prefix[next]).or(before).or_else(|| {
+                // A drive may have delivered it already, and still be reading the blocks after it.
+                if arena.tier().contains(&prefix[next]) {
+                    return None;
+                }
                 own.add(self.read_from_objects(arena, owner, rest, asked_ahead, limits));
                 self.flights.of(&prefix[next])
             });

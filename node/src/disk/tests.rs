@@ -1,6 +1,7 @@
 //! A tier on a device that fails, hangs, or is full: blocks that it cannot deliver are misses, and no load waits longer
 //! than its deadline.
 
+mod bucket;
 mod drives;
 
 use std::io::{self, IoSlice, IoSliceMut};
@@ -25,6 +26,7 @@ use crate::fetch::{Fetcher, Limits};
 use crate::fixtures::{BLOCK_BYTES, LONG, bytes_of, contract, prefix, store};
 use crate::limits::shortfalls;
 use crate::metrics::Metrics;
+use crate::object::Objects;
 use crate::selection::Selection;
 use crate::tasks::Tasks;
 use crate::tiers::Tiers;
@@ -180,6 +182,16 @@ impl World {
     }
 
     async fn of_drives(folder: &Arc<TempDir>, mode: u8, admission: AdmissionRule, drives: Vec<(u8, Before)>) -> Self {
+        Self::above(None, folder, mode, admission, drives).await
+    }
+
+    async fn above(
+        objects: Option<Arc<Objects>>,
+        folder: &Arc<TempDir>,
+        mode: u8,
+        admission: AdmissionRule,
+        drives: Vec<(u8, Before)>,
+    ) -> Self {
         let size = ByteSize::from_mib(16);
         let mut devices = Vec::new();
         let mut folders = Vec::new();
@@ -214,7 +226,7 @@ impl World {
             }),
             metrics: metrics.demotions.clone(),
             seconds: metrics.operations.disk_write.clone(),
-            objects: None,
+            objects: objects.clone(),
         };
         let disk = start::run(
             size,
@@ -231,7 +243,7 @@ impl World {
         arenas.ready(&lease).await;
         let timeouts = crate::fixtures::TIMEOUTS;
         let tracker = tasks.tracker.clone();
-        let fetcher = Fetcher::new(Some(Arc::clone(&disk)), None, None, timeouts, metrics.clone(), tracker);
+        let fetcher = Fetcher::new(Some(Arc::clone(&disk)), objects, None, timeouts, metrics.clone(), tracker);
         let device = Arc::clone(&devices[0]);
         Self { device, devices, disk, arenas, lease, fetcher, metrics, tasks, _folder: Arc::clone(folder) }
     }

@@ -41,8 +41,9 @@ impl Fetcher {
         }
         let (flight, claimed) = self.flights.claim(Source::Object, rest, &wanted, FLIGHT_BLOCKS_MAX)?;
         let begun = flight.downgrade();
-        for at in &claimed {
-            asked[*at].objects = true;
+        // A drive or a peer may have delivered some just before they were claimed, which must not count as the bucket's.
+        for at in absent(arena, rest, |at| claimed.binary_search(&at).is_ok()) {
+            asked[at].objects = true;
         }
         let blocks = flight.blocks().to_vec();
         let slots = arena.reserve(owner, &blocks);
