@@ -31,6 +31,10 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 /// More than there are tests, so that two test programs with adjacent process ids have different subnets.
 const SUBNETS_PER_PROCESS: u32 = 101;
 
+/// Memory of a node, unless a test names another size. Nodes populate all of it at their start: with the default of
+/// `weft up`, that is half of a short test's work.
+const HOST_MEMORY: &str = "--host-memory=128MiB";
+
 /// A running `weft up`. Dropping it stops it as Ctrl-C would.
 #[derive(Debug)]
 pub struct Cluster {
@@ -56,9 +60,11 @@ impl Cluster {
         let state = tempfile::tempdir()?;
         let subnet = subnet();
         let output = fs::File::create(state.path().join("up.log"))?;
+        let has_size = extra.iter().any(|argument| argument.starts_with("--host-memory"));
         let up = Command::new(weft())
             .args(["up", "--no-replay", "--restart", "never", "--subnet", &subnet, "--state"])
             .arg(state.path())
+            .args((!has_size).then_some(HOST_MEMORY))
             .args(extra)
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
