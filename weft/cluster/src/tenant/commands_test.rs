@@ -62,8 +62,18 @@ impl World {
         }
     }
 
+    /// Repeats a command that got no connection. Commands wait less than a second for one, and on a busy machine the
+    /// handshakes of nine take longer.
     async fn run(&self, words: &str) -> anyhow::Result<()> {
-        run(&self.parse(words)).await
+        let connected = async {
+            loop {
+                match run(&self.parse(words)).await {
+                    Err(error) if error.to_string().starts_with("no metadata member answered") => {}
+                    outcome => return outcome,
+                }
+            }
+        };
+        in_time("a connection to the member", connected).await
     }
 
     async fn tenants(&self) -> Vec<TenantStatus> {
