@@ -38,7 +38,7 @@ VLLM ?= $(shell sed -n 's/^TESTED.*("\([^"]*\)".*"\([^"]*\)")$$/\1 \2/p' connect
 VERSIONS ?= target/versions
 
 # Run the tests of `make versions`, `make engines` and `make models`, once weft is built and `versions-tools` is done.
-TEST_VERSIONS = tests/versions/run.sh $(abspath $(ENGINES)/venv/bin/python $(VERSIONS) $(BUILT)/debug) $(VLLM)
+TEST_VERSIONS = tests/versions/run.sh $(abspath $(ENGINES)/venv/bin/python $(VERSIONS) $(BUILT)/debug)
 TEST_ENGINES = tests/engines/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 TEST_TWINS = tests/twins/run.sh $(abspath $(ENGINES) $(BUILT)/debug)
 # Runs twins of the classes of each version. Arguments: how many seeds, the first one, and how much later the next version's begin.
@@ -104,14 +104,14 @@ install = ( sudo=; [ "$$(id -u)" = 0 ] || sudo=$$(command -v sudo) || { echo "Th
 MOONCAKE_LIBRARIES = ( for library in ibverbs rdmacm numa uring curl; do PATH=$$PATH:/sbin ldconfig -p | grep -q "lib$$library\.so" || exit 1; done ) || \
 	$(call install,libibverbs1 librdmacm1 libnuma1 liburing2 libcurl4)
 
-# Runs a stage of the tests, and notes its time and that of the CPU in a file. Those that fail are listed in another.
-timed = @mkdir -p target; bash -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; { time { ( $(2) ) 2>&1; }; } 2>>$(TIMES)' || \
-	{ echo stage-$(1) >> $(FAILED); exit 1; }
+# Runs a stage of the tests. Prints its time and that of the CPU, and notes them in a file. Those that fail are listed in another.
+timed = @mkdir -p target; bash -o pipefail -c 'TIMEFORMAT="Stage $(1) took %0R s, and %0U + %0S s of CPU."; \
+	{ { time { ( $(2) ) >&3 2>&3 3>&-; }; } 2>&1 | tee -a $(TIMES); } 3>&1' || { echo stage-$(1) >> $(FAILED); exit 1; }
 TIMES = target/stage-times
 FAILED = target/failed-stages
-JUNIT = target/nextest/default/junit.xml
+JUNIT = target/nextest/make-test/junit.xml
 
-.PHONY: speeds pace stage-pace whole stage-whole twins stage-twins build check rivals report engine-tools linters stage-crates stage-interleavings stage-engines stage-models stage-versions stage-gpu stage-chart
+.PHONY: speeds pace stage-pace whole stage-whole twins stage-twins build check rivals report engine-tools linters crates stage-build stage-crates stage-engines stage-models stage-versions stage-gpu stage-chart
 .PHONY: help up test gateway engines models measurements versions verify-python gpu wheel sim chaos soak upgrade fault-tools verify fix chart chart-tools node-tools versions-tools kubernetes dynamo containers objects console fuzz sanitize crash bench peers release packages profile deny doc setup
 
 help: ## list all targets
@@ -143,10 +143,9 @@ check: setup $(NEXTEST) ## lint and test what has changed since the last commit,
 
 # File in which tests note that they were skipped.
 test: export SKIPS = $(abspath target/skips)
-test: setup fault-tools $(NEXTEST) ## run the tests of all crates, of the packages and the Helm chart, and the quicker ones with real engines
+test: setup fault-tools $(NEXTEST) ## run the tests of all crates but the longest, those of the packages and the Helm chart, and some with real engines
 	@mkdir -p target && : > $(SKIPS) && : > $(FAILED) && : > $(TIMES) && rm -f $(JUNIT)
-	@# Gets the engines while cargo builds: 4 GB, the first time. If that fails, it is tried again below.
-	$(call timed,build,$(MAKE) versions-tools >/dev/null 2>&1 & $(WEFT_FOR_TESTS) --lib && $(CARGO) test --locked --workspace --no-run; status=$$?; wait; exit $$status)
+	@$(MAKE) --no-print-directory stage-build
 	@# A failure hides no others. Each of the later stages keeps one core busy, and the longest come first. If they waited for
 	@# versions-tools again, make would begin with the shortest.
 	@status=0; \
@@ -154,34 +153,34 @@ test: setup fault-tools $(NEXTEST) ## run the tests of all crates, of the packag
 	$(MAKE) --no-print-directory stage-whole || status=1; \
 	echo "Testing the connectors and the chart, two stages at a time. Each shows its output when it ends ..."; \
 	$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync=target --assume-old=versions-tools \
-		stage-models stage-versions stage-engines stage-chart stage-twins stage-pace stage-interleavings stage-gpu || status=1; \
+		stage-models stage-versions stage-chart stage-engines stage-pace stage-twins stage-gpu || status=1; \
 	cat $(TIMES); \
 	tests/skips/report.sh $(SKIPS) || status=1; \
 	[ $$status = 0 ] || echo "Tests have failed: look for '***' above."; tests/failures.py $(JUNIT); sed 's/^/Failed: make /' $(FAILED); exit $$status
 
+# Gets the engines while cargo builds: 4 GB, the first time. If that fails, the stages that need them try again.
+stage-build: setup
+	$(call timed,build,$(MAKE) versions-tools >/dev/null 2>&1 & $(WEFT_FOR_TESTS) --lib && $(CARGO) test --locked --workspace --no-run; status=$$?; wait; exit $$status)
+
 stage-crates:
-	$(call timed,crates,$(NEXTEST) nextest run --locked --workspace)
+	$(call timed,crates,$(NEXTEST) nextest run --locked --workspace --profile make-test)
 
 stage-whole: versions-tools
 	$(call timed,whole,$(TEST_WHOLE))
 
-stage-interleavings:
-	$(call timed,interleavings,$(CARGO) test --locked -p weft-index --features shuttle --lib interleaved)
-
 stage-engines: versions-tools
 	$(call timed,engines,$(TEST_ENGINES) test_sglang.Full.test_an_engine_prefetches_blocks_of_another_one_through_its_own_node \
-		test_sglang_linker.OneRank.test_memory_adds_to_the_device_and_other_engines_get_what_only_that_has \
-		test_sglang_tails.Windows.test_tails_that_leave_the_device_before_their_pages_are_written_back \
-		test_sglang_off.Off.test_a_missing_library \
-		test_lmcache.LMCache.test_values_of_one_server_are_found_by_another_through_the_other_node)
+		test_sglang_linker.OneRank.test_memory_adds_to_the_device_and_other_engines_get_what_only_that_has)
 
 stage-models: versions-tools
-	$(call timed,models,$(TEST_MODELS) test_checksum test_documentation test_identity test_inner_ends test_sharing test_verification.Faults \
+	$(call timed,models,$(TEST_MODELS) test_checksum test_documentation test_identity test_inner_ends \
+		test_sharing.Sharing.test_replicas_in_pods_of_their_own \
+		test_verification.Faults.test_by_default_an_engine_soon_replaces_wrong_blocks \
 		test_declarations.Declarations.test_a_false_declaration_causes_no_wrong_response \
 		test_healing.Healing.test_with_blocks_that_the_devices_keep)
 
 stage-versions: versions-tools
-	$(call timed,versions,$(TEST_VERSIONS))
+	$(call timed,versions,$(TEST_VERSIONS) $(lastword $(VLLM)) && TESTS="test_connector test_tier" $(TEST_VERSIONS) $(firstword $(VLLM)))
 
 stage-twins: versions-tools
 	$(call timed,twins,SEEDS=12 $(TEST_TWINS) test_classes $(abspath $(VERSIONS))/$(lastword $(VLLM)))
@@ -195,6 +194,10 @@ stage-gpu: versions-tools
 stage-chart: chart-tools
 	$(call timed,chart,WEFT=$(BUILT)/debug/weft PROGRAMS=$(BUILT)/debug PYTHONPATH=tests/skips \
 		target/chart/venv/bin/pytest -q -p no:cacheprovider -p note_skips tests/chart tests/packages tests/release)
+
+crates: build fault-tools $(NEXTEST) ## run all tests of all crates, and explore the interleavings of the index's threads
+	$(NEXTEST) nextest run --locked --workspace
+	$(CARGO) test --locked -p weft-index --features shuttle --lib interleaved
 
 engines: setup wheel ## run tests with real engines on a CPU (installs vLLM, SGLang and LMCache, 4 GB)
 	@command -v redis-cli >/dev/null || $(call install,redis-tools)
@@ -228,13 +231,13 @@ measurements: setup versions-tools ## measure honest and faulty deviations of KV
 recipes: build versions-tools ## measure hits and stored bytes with the flags of public recipes for large models, on the engines' classes
 	@printf '| model | engine and flags | tokens computed, to a hit on the device | bytes stored, to the least |\n|---|---|--:|--:|\n' >target/recipes.md
 	@export RECIPES_TABLE=$(abspath target/recipes.md); status=0; \
-		TESTS=test_recipes $(filter-out $(VLLM),$(TEST_VERSIONS)) $(lastword $(VLLM)) || status=1; \
+		TESTS=test_recipes $(TEST_VERSIONS) $(lastword $(VLLM)) || status=1; \
 		$(TEST_ENGINES) -k recipe test_sglang_device_pools || status=1; cat target/recipes.md; exit $$status
 
 versions: setup ## test the connector with the classes of versions of vLLM, without a model (VLLM="0.33.0 0.34.0"; installs the engines, 4 GB)
 	@$(MAKE) --no-print-directory versions-tools
 	$(WEFT_FOR_TESTS) --lib
-	$(TEST_VERSIONS)
+	$(TEST_VERSIONS) $(VLLM)
 
 dynamo: setup versions-tools fault-tools ## run NVIDIA Dynamo with real vLLM workers on two nodes, also with prefill and decode over NIXL (installs them into target/dynamo)
 	tests/dynamo/install.sh $(ENGINES)/venv target/dynamo/venv
@@ -304,7 +307,8 @@ verify: setup verify-python site $(DENY) ## check formatting, lints, types, lice
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	@# A router alone, which needs other code only in the package weft.
 	$(CARGO) clippy --locked --workspace --no-default-features --bin weft -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
+	@# Lints the documentation, without writing its pages.
+	RUSTDOCFLAGS="-D warnings --emit=dep-info" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
 fix: ## format the code, and apply clippy's suggestions
 	$(CARGO) fmt --all

@@ -32,7 +32,9 @@ FROM_GIT = (
 
 CHECKS = [
     target("verify", 15),
-    target("test", 55),
+    target("test", 50),
+    target("crates", 30),
+    target("versions", 8),
     Check("up", "make up ARGS=--once", 3),
     Check("up-vllm", "make up ENGINE=vllm", 10),
     target("tutorial", 10, NAMESPACES),
@@ -77,7 +79,7 @@ CHECKS = [
 ]
 
 NOT_CHECKS = {
-    "part of another check": "build chart check release site versions wheel",
+    "part of another check": "build chart check release site wheel",
     "checks nothing": "doc fix help profile release-check",
 }
 """The other targets that `make help` lists."""
