@@ -147,20 +147,21 @@ test: setup fault-tools $(NEXTEST) ## run the tests of all crates but the longes
 	@mkdir -p target && : > $(SKIPS) && : > $(FAILED) && : > $(TIMES) && rm -f $(JUNIT)
 	@$(MAKE) --no-print-directory stage-build
 	@# A failure hides no others. Each of the later stages keeps one core busy, and the longest come first. If they waited for
-	@# versions-tools again, make would begin with the shortest.
+	@# their tools again, make would begin with the shortest.
 	@status=0; \
 	$(MAKE) --no-print-directory stage-crates || status=1; \
 	$(MAKE) --no-print-directory stage-whole || status=1; \
+	$(MAKE) --no-print-directory chart-tools || status=1; \
 	echo "Testing the connectors and the chart, two stages at a time. Each shows its output when it ends ..."; \
-	$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync=target --assume-old=versions-tools \
+	$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync=target --assume-old=versions-tools --assume-old=chart-tools \
 		stage-models stage-versions stage-chart stage-engines stage-pace stage-twins stage-gpu || status=1; \
 	cat $(TIMES); \
 	tests/skips/report.sh $(SKIPS) || status=1; \
 	[ $$status = 0 ] || echo "Tests have failed: look for '***' above."; tests/failures.py $(JUNIT); sed 's/^/Failed: make /' $(FAILED); exit $$status
 
-# Gets the engines while cargo builds: 4 GB, the first time. If that fails, the stages that need them try again.
+# Gets the engines and the chart's tools while cargo builds: 4 GB, the first time. If that fails, `make test` tries again.
 stage-build: setup
-	$(call timed,build,$(MAKE) versions-tools >/dev/null 2>&1 & $(WEFT_FOR_TESTS) --lib && $(CARGO) test --locked --workspace --no-run; status=$$?; wait; exit $$status)
+	$(call timed,build,$(MAKE) versions-tools chart-tools >/dev/null 2>&1 & $(WEFT_FOR_TESTS) --lib && $(CARGO) test --locked --workspace --no-run; status=$$?; wait; exit $$status)
 
 stage-crates:
 	$(call timed,crates,$(NEXTEST) nextest run --locked --workspace --profile make-test)
