@@ -16,7 +16,7 @@ if [ "$SCRIPT" = rivals ]; then
     PATH=$PATH:$ENGINES/valkey/bin
     command -v valkey-server >/dev/null || {
         echo "Installing Valkey from conda-forge ..."
-        python $PIP --quiet --no-warn-conflicts py-rattler==0.30.0
+        python $PIP --quiet --no-warn-conflicts py-rattler==0.30.2
         python "$TESTS/chart/from_conda_forge.py" valkey-server==9.1.0 "$ENGINES/valkey"
     }
     # In a folder of its own: engines change their behaviour if they can import it.

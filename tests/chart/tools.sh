@@ -8,7 +8,7 @@ set -eu
 folder=$1
 here=$(cd "$(dirname "$0")" && pwd)
 helm=kubernetes-helm==4.2.0
-rattler=py-rattler==0.30.0
+rattler=py-rattler==0.30.2
 
 # Runs a command up to three times: downloads fail now and then.
 retried() {
