@@ -1,6 +1,6 @@
 //! Checks engines: whether routers would reach them, their flags, and the clocks of their hosts.
 //!
-//! This uses public endpoints: vLLM reports its cache settings in its metrics, SGLang at `/get_server_info`. Engines
+//! This uses public endpoints: vLLM reports its cache settings in its metrics, SGLang at `/server_info`. Engines
 //! run on the hosts of node daemons, so the date in their answers is the time of these hosts. Engines with TLS are
 //! skipped: only the routers know which certificates to trust.
 
@@ -106,7 +106,7 @@ async fn ask_one(endpoint: &EndpointSpec) -> Seen {
             _ => String::new(),
         };
         flags.extend(of_vllm(&text("/metrics").await));
-        flags.extend(of_sglang(&text("/get_server_info").await));
+        flags.extend(of_sglang(&text("/server_info").await));
     }
     Seen { unwell, ahead, flags }
 }
@@ -182,6 +182,17 @@ mod tests {
             ("engines", State::Skipped),
         ];
         assert_eq!(seen, expected, "{findings:?}");
+    }
+
+    /// SGLang 1.0.2 has dropped the older path, `/get_server_info`.
+    #[tokio::test]
+    async fn the_flags_of_sglang_are_read_at_the_path_that_all_versions_have() {
+        let engine = stub_server(|path| match path {
+            "/server_info" => (200, r#"{"disable_radix_cache": true}"#.to_owned()),
+            _ => (404, String::new()),
+        });
+        let seen = ask_one(&endpoint("e1", format!("http://{}", engine.await))).await;
+        assert!(seen.flags.concat().contains("--disable-radix-cache"), "{:?}", seen.flags);
     }
 
     #[tokio::test]
