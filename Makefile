@@ -26,6 +26,9 @@ FUZZ_SECONDS ?= 60
 # Folder in which `make engines` installs the engines, and builds the wheel.
 ENGINES ?= target/engines
 
+# Folder in which it installs the last SGLang that earlier releases of weft work with.
+FORMER_SGLANG = $(abspath $(ENGINES))/former-sglang
+
 # A timeout of Hugging Face's client is cut to a day. With one of over 24 days, its httpcore2 2.19 fails to connect.
 ifdef HF_HUB_ETAG_TIMEOUT
 export HF_HUB_ETAG_TIMEOUT := $(shell echo $$(( $(HF_HUB_ETAG_TIMEOUT) > 86400 ? 86400 : $(HF_HUB_ETAG_TIMEOUT) )))
@@ -205,6 +208,8 @@ engines: setup wheel ## run tests with real engines on a CPU (installs vLLM, SGL
 	$(WEFT_FOR_TESTS) --lib
 	$(ENGINES)/venv/bin/pip install --quiet --no-deps --force-reinstall $(ENGINES)/wheel/weft_kv-*.whl
 	PATH=$(abspath $(ENGINES))/venv/bin:$$PATH ENGINES_WEFT=$(abspath $(BUILT))/debug/weft $(ENGINES)/venv/bin/python -m unittest discover -v -s tests/engines
+	$(ENGINES)/venv/bin/pip install --quiet --no-deps --no-compile --upgrade --target $(FORMER_SGLANG) sglang==1.0.1
+	PYTHONPATH=$(FORMER_SGLANG) $(TEST_ENGINES) released_sglang test_sglang_linker.OneRank
 	$(TEST_MODELS) released
 
 models: setup versions-tools ## test identity, verification, healing and families of models with whole engines of vLLM and tiny models (ARGS=test_identity)

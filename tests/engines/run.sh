@@ -6,4 +6,4 @@ FOLDER=$1 BUILT=$2
 shift 2
 cd "$(dirname "$(readlink -f "$0")")"
 ./package.sh "$BUILT" "$FOLDER/engines-package"
-PATH="$FOLDER/venv/bin:$PATH" ENGINES_WEFT="$BUILT/weft" PYTHONPATH="$FOLDER/engines-package" python -m unittest -v "$@"
+PATH="$FOLDER/venv/bin:$PATH" ENGINES_WEFT="$BUILT/weft" PYTHONPATH="$FOLDER/engines-package${PYTHONPATH:+:$PYTHONPATH}" python -m unittest -v "$@"

@@ -125,10 +125,17 @@ def rename_the_scheduler() -> None:
     Scheduler.__name__ = "Planner"
 
 
-def rename_the_pool() -> None:
+def derive_the_pool() -> None:
+    """The pool has a class that neither weft nor SGLang's linker knows."""
     from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
 
-    MHATokenToKVPool.__name__ = "NovelPool"
+    create = MHATokenToKVPool.__init__
+
+    def created(self, *args, **kwargs):
+        create(self, *args, **kwargs)
+        self.__class__ = type("NovelPool", (MHATokenToKVPool,), {})
+
+    MHATokenToKVPool.__init__ = created
 
 
 def fail_in_last_rank(method: str, told: Path) -> None:

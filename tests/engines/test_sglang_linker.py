@@ -22,6 +22,8 @@ from sglang_process import PAGE, SglangProcess
 DEVICE = 4096
 """Tokens of an engine's own cache."""
 LONG = 512
+SHORT_STEPS = {"chunked_prefill_size": LONG}
+"""SGLang 1.0.2 evicts room for a whole step at once. With its default size, that would be all of so small a device."""
 
 
 class Linked(SglangFixture):
@@ -56,6 +58,7 @@ class Memory(Unpooled):
     """A node has as much memory as a device."""
 
     memory = "4MiB"
+    split: ClassVar[dict] = SHORT_STEPS
 
     def test_memory_adds_to_the_device_and_other_engines_get_what_only_that_has(self):
         # One and a half times the size of either.
@@ -93,7 +96,7 @@ class OneRank(Memory, unittest.TestCase):
         system = prompt(4 * PAGE)
         prompts = [system + prompt(size) for size in [700, 90, 3500, 1200, 300, 2000] * 2]
         expected = self.expected(prompts)
-        engine = self.engine(weft={"node": 2, "model": "burst", "deadline": 1.0, "load_deadline": 2.0}, chunked_prefill_size=512)
+        engine = self.engine(weft={"node": 2, "model": "burst", "deadline": 1.0, "load_deadline": 2.0})
         self.addCleanup(self.cluster.start_again, 2)
         for fault in (None, None, signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL):
             if fault:
@@ -104,7 +107,7 @@ class OneRank(Memory, unittest.TestCase):
 
 
 class TwoRanks(Memory, unittest.TestCase):
-    split: ClassVar[dict] = {"tp_size": 2}
+    split: ClassVar[dict] = SHORT_STEPS | {"tp_size": 2}
 
     def test_a_failure_in_one_rank_is_a_miss_in_all(self):
         prompts = [prompt(LONG + 1) for _ in range(3 * DEVICE // 2 // LONG)]
@@ -138,7 +141,7 @@ class Requests(Linked, unittest.TestCase):
         self.assertEqual(self.ask(engine, text), (HIT, second))
 
     def test_a_loaded_prompt_leaves_the_device_only_as_far_as_pages_are_needed(self):
-        engine, text = self.engine(weft={"verify_share": 0, "model": "parts"}), prompt(6 * LONG + 1)
+        engine, text = self.engine(weft={"verify_share": 0, "model": "parts"}, **SHORT_STEPS), prompt(6 * LONG + 1)
         hit = (6 * LONG, self.ask(engine, text, tokens=4)[1])
         loaded = partial(self.cluster.metric, 1, 'weft_node_loaded_tokens_total{model="parts",source="host"}')
         self.assertEqual(self.in_turn(engine, [text, prompt(3 * LONG)])[0], hit)
@@ -193,7 +196,7 @@ class Requests(Linked, unittest.TestCase):
     def test_an_engine_serves_if_weft_cannot_start(self):
         without_library = [partial(sglang_changes.hide_module, "weft_kv._native")]
         for weft, changes, reason in (
-            ({}, [sglang_changes.rename_the_pool], "cannot copy this model's NovelPool"),
+            ({}, [sglang_changes.derive_the_pool], "cannot copy this model's NovelPool"),
             ({"sockett": "x"}, [], "unknown settings ['sockett']"),
             ({}, without_library, "weft_kv._native"),
         ):

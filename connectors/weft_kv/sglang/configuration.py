@@ -90,6 +90,10 @@ FURTHER: Final = {
     "decide how many tokens are guessed, and which are accepted": """
         speculative_num_steps speculative_num_draft_tokens speculative_eagle_topk speculative_adaptive* speculative_use_*""",
     "are weft's own, for its linker": "unified_cache_external_linker_config.linker_extra_config*",
+    "size, schedule or serve, since SGLang 1.0.2": """
+        hicache_mamba_size mm_decode_slots mm_feature_shm_budget_mb mm_preprocess_cache_admission max_mm_patch_tokens_per_request
+        max_prefill_mm_patch_tokens prefill_chunk_share_min_tokens plaintext_listener_routes activation_monitor_publish_endpoint
+        env.SGLANG_ENABLE_PREFILL_KV_BACKOFF""",
     "name an image": "env.SGLANG_VERSION env.SGLANG_IMAGE_TAG env.SGLANG_BUILD_*",
     "only observe": "debug_* enable_profile_cuda_graph enable_layerwise_nvtx_marker spec_trace_dir kv_canary*",
 }

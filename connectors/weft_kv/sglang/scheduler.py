@@ -36,9 +36,14 @@ def find_scheduler() -> Any:
     return None
 
 
+def drafter_of(scheduler: Any) -> Any:
+    """Return the worker for speculative decoding, or ``None``. The second name is that of SGLang 1.0.1 and before."""
+    return scheduler.spec_worker if hasattr(scheduler, "spec_worker") else scheduler.draft_worker
+
+
 def runners_of(scheduler: Any) -> list[Any]:
     """Return the runners of the model and of its draft models."""
-    workers = [worker for worker in (scheduler.tp_worker, scheduler.draft_worker) if worker is not None]
+    workers = [worker for worker in (scheduler.tp_worker, drafter_of(scheduler)) if worker is not None]
     return [runner for worker in workers for _, runner in worker.weight_update_runners()]
 
 

@@ -1,4 +1,4 @@
-"""Finds the buffers of SGLang's KV cache, as of SGLang 1.0.1, and which ranks have the same bytes in them.
+"""Finds the buffers of SGLang's KV cache, as of SGLang 1.0.1 and 1.0.2, and which ranks have the same bytes in them.
 
 SGLang describes only some families of models to a linker. For the others, weft reads what their pools declare to the host cache.
 A pool of an unknown class may have further state, and is refused.

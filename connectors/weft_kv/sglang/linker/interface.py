@@ -20,7 +20,7 @@ from weft_kv.sglang.linker.description import describe
 from weft_kv.sglang.linker.group import Group
 from weft_kv.sglang.linker.tier import Tier, Transfer
 from weft_kv.sglang.log import logger
-from weft_kv.sglang.scheduler import find_scheduler
+from weft_kv.sglang.scheduler import drafter_of, find_scheduler
 from weft_kv.sglang.unsupported import UnsupportedError
 
 STOP_SECONDS: Final = 10.0
@@ -104,7 +104,7 @@ class WeftLinker(UnifiedCacheLinker):  # type: ignore[misc]  # SGLang has no typ
 
     def _start(self) -> None:
         """What the ranks have in common is checked first. From then on each takes part, even if it cannot attach."""
-        if self._scheduler.draft_worker is not None or self._scheduler.enable_unified_memory:
+        if drafter_of(self._scheduler) is not None or self._scheduler.enable_unified_memory:
             message = "--weft cannot copy the pages of draft models, or of unified memory: use weft as SGLang's storage backend"
             raise UnsupportedError(message)
         model = self._scheduler.tp_worker.model_runner.model

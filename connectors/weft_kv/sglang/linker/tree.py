@@ -1,4 +1,4 @@
-"""What the linker uses of SGLang's radix tree and requests beyond its interface, as of SGLang 1.0.1."""
+"""What the linker uses of SGLang's radix tree and requests beyond its interface, as of SGLang 1.0.1 and 1.0.2."""
 
 # ruff: noqa: ANN401, SLF001 - SGLang has no types here, and no public names for some of this
 
