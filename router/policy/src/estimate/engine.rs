@@ -299,6 +299,11 @@ impl EngineState {
         self.speeds.measured.prefill.tokens_per_second()
     }
 
+    /// Whether the prefill rate of its last record is more than an assumption.
+    pub(crate) fn is_prefill_known(&self) -> bool {
+        self.speeds.is_prefill_known
+    }
+
     /// Seconds of a step in which it reads the weights of the model.
     pub(crate) fn base_step_seconds(&self) -> f64 {
         self.speeds.step.base

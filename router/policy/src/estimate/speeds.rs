@@ -21,6 +21,8 @@ pub(super) struct Speeds {
     /// Its step and its prefill rate, as of the last comparison.
     pub(super) step: Step,
     pub(super) prefill: Rate,
+    /// As in [`CommonSpeeds`], as of the last comparison.
+    pub(super) is_prefill_known: bool,
 }
 
 /// The speeds of the engines of a model, as if they were equal.
@@ -28,6 +30,9 @@ pub(super) struct Speeds {
 pub(super) struct CommonSpeeds {
     step: Step,
     prefill_tokens_per_second: f64,
+    /// That speed was set or measured, or follows from measured steps. Otherwise it is a default, or the least speed that
+    /// is ever assumed.
+    is_prefill_known: bool,
 }
 
 /// A prefill, as timed by its first token.
@@ -50,11 +55,15 @@ impl CommonSpeeds {
     ) -> Self {
         let measured = Rate::common(all.clone().map(|one| &one.measured.prefill), prior(priors));
         let known = measured.or(priors.configured_prefill());
+        let mut regressions = all.map(|one| &one.regression);
         // First tokens may have waited behind prompts of other routers. That error would be a far larger one of the step.
-        let step = StepRegression::common(all.map(|one| &one.regression), priors, known.filter(|_| !is_shared));
+        let step = StepRegression::common(regressions.clone(), priors, known.filter(|_| !is_shared));
+        let inferred = priors.prefill_by(has_stepped.then_some(step));
+        let follows_steps = inferred <= step.per_prefill_token.recip() && regressions.any(StepRegression::is_known);
         Self {
             step,
-            prefill_tokens_per_second: known.unwrap_or_else(|| priors.prefill_by(has_stepped.then_some(step))),
+            prefill_tokens_per_second: known.unwrap_or(inferred),
+            is_prefill_known: known.is_some() || follows_steps,
         }
     }
 }
@@ -68,6 +77,7 @@ impl Speeds {
             usual_step: Median::default(),
             step: priors.step(),
             prefill: measured.prefill,
+            is_prefill_known: false,
         }
     }
 
@@ -82,6 +92,7 @@ impl Speeds {
         self.step = common.step.times(slowness);
         // A GPU whose steps are slower computes prompts more slowly, too, unless its first tokens show otherwise.
         self.prefill = self.measured.prefill.among(common.prefill_tokens_per_second / slowness, prior(priors));
+        self.is_prefill_known = common.is_prefill_known;
     }
 
     /// Learns the duration of steps. Tokens that a busy server or a proxy has held up arrive in a burst, which says nothing

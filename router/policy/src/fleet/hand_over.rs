@@ -5,6 +5,7 @@ use std::time::Instant;
 use weft_types::EndpointId;
 
 use super::Fleet;
+use crate::estimate::engine::EngineState;
 use crate::{Ask, Candidate, Considered, Decision, Ticket};
 
 impl Fleet {
@@ -45,13 +46,28 @@ impl Fleet {
         let is_near = scored.candidates[picked].node == answering.candidates[at].node;
         // Blocks are fetched while the prompt is still being computed.
         let fetch_seconds = if is_near { 0.0 } else { f64::from(tokens) / answers.estimate.peer_tokens_per_second };
-        let terms = &scored.considered[picked].terms;
-        let there = terms.ttft_seconds().max(fetch_seconds) + Self::HAND_OVER_SECONDS;
-        let here = (f64::from(answers.in_flight) + 1.0) * answers.terms.prefill_seconds;
+        let computes = &scored.considered[picked];
+        let [factor_here, factor_there] = self.corrections(&answers, computes);
+        let there = (factor_there * computes.terms.ttft_seconds()).max(fetch_seconds) + Self::HAND_OVER_SECONDS;
+        let prefill_seconds = answers.estimate.tpot_seconds + factor_here * answers.terms.compute_seconds;
+        let here = (f64::from(answers.in_flight) + 1.0) * prefill_seconds;
         if there >= here {
             return None;
         }
         Some((self.book(now, ask, scored, picked), answers))
+    }
+
+    /// Factors for the predicted prefill times of the two endpoints. One whose speed is unknown counts as equal to the
+    /// other. Only the endpoint that computes the prompts is measured, so a wrong assumption about the other would last.
+    fn corrections(&self, answers: &Considered, computes: &Considered) -> [f64; 2] {
+        let is_known = |one: &Considered| self.engines.get(&one.endpoint).is_some_and(EngineState::is_prefill_known);
+        let ratio = answers.estimate.prefill_tokens_per_second / computes.estimate.prefill_tokens_per_second;
+        match (is_known(answers), is_known(computes)) {
+            (true, true) => [1.0, 1.0],
+            (true, false) => [1.0, ratio.recip()],
+            // The assumed speed of the answering endpoint is only ever lowered: its steps may be slower than any assumption.
+            (false, _) => [ratio.max(1.0), 1.0],
+        }
     }
 
     /// Reports that another endpoint computes the prompt of this request: nobody waits for its prefill at the answering

@@ -1,6 +1,6 @@
 //! When a prompt is handed over to a prefill-only endpoint.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use weft_policy::{Candidate, Fleet, Policy, Priors};
 
@@ -99,4 +99,67 @@ fn a_prompt_computed_elsewhere_neither_counts_as_waiting_nor_changes_the_learnt_
     fleet.first_token_unsure(now, ticket, 2_000);
     fleet.ended(now, ticket);
     assert_eq!(view(&fleet).prefill_tokens_per_second, before.prefill_tokens_per_second);
+}
+
+/// With the default priors: `answers` has `streams` responses of short prompts, which have had 100 steps of this
+/// duration, or only their first tokens. Returns the time at which that is so.
+fn decoding(streams: usize, step_ms: Option<u32>) -> (Fleet, Instant) {
+    let mut fleet = Fleet::new(Policy::Weft, Priors::default());
+    let start = Instant::now();
+    let now = start + 100 * Duration::from_millis(step_ms.unwrap_or(0).into());
+    let tickets: Vec<_> = (0..streams).map(|_| fleet.decide(start, &ask(1), &both(), 0).unwrap().ticket).collect();
+    for ticket in &tickets {
+        fleet.first_token(start, *ticket);
+    }
+    for ticket in tickets.into_iter().filter(|_| step_ms.is_some()) {
+        fleet.generated(now, ticket, 101);
+    }
+    (fleet, now)
+}
+
+/// Hands over a prompt, which takes so long. Returns the time of its end.
+fn compute_one(fleet: &mut Fleet, now: Instant, takes: Duration) -> Instant {
+    let ticket = fleet.hand_over(now, &ask(8_000), &both(), &KINDS, None, 0).unwrap().0.ticket;
+    fleet.first_token(now + takes, ticket);
+    fleet.ended(now + takes, ticket);
+    now + takes
+}
+
+/// Number of prompts that are handed over, if any number comes at once.
+fn burst(fleet: &mut Fleet, now: Instant) -> usize {
+    (0..100).take_while(|_| fleet.hand_over(now, &ask(8_000), &both(), &KINDS, None, 0).is_some()).count()
+}
+
+/// An endpoint that has never answered counts as slow. Beside a fast one, it would never get a prompt to show otherwise.
+#[test]
+fn an_unused_prefill_only_endpoint_gets_prompts_whatever_the_speed_of_the_others() {
+    for step_ms in [None, Some(8), Some(30), Some(400)] {
+        let (mut fleet, now) = decoding(3, step_ms);
+        let handed_over = burst(&mut fleet, now);
+        assert!((3..=4).contains(&handed_over), "{handed_over} prompts, with steps of {step_ms:?} ms");
+    }
+}
+
+/// The answering endpoint computes no long prompt, so its own speed is never measured.
+#[test]
+fn prompts_are_still_handed_over_if_all_endpoints_are_slower_than_any_assumed_speed() {
+    let (mut fleet, now) = decoding(3, Some(500));
+    let now = compute_one(&mut fleet, now, Duration::from_secs(25));
+    let handed_over = burst(&mut fleet, now);
+    assert!((3..=4).contains(&handed_over), "{handed_over} prompts");
+}
+
+#[test]
+fn a_prefill_only_endpoint_that_has_proved_far_slower_than_the_others_gets_no_more_prompts() {
+    let (mut fleet, now) = decoding(3, Some(10));
+    let now = compute_one(&mut fleet, now, Duration::from_secs(5));
+    assert_eq!(burst(&mut fleet, now), 0);
+}
+
+#[test]
+fn a_prefill_only_endpoint_that_has_proved_faster_than_slow_ones_gets_a_longer_queue() {
+    let (mut fleet, now) = decoding(3, Some(500));
+    let now = compute_one(&mut fleet, now, Duration::from_secs(1));
+    let handed_over = burst(&mut fleet, now);
+    assert!(handed_over > 10, "{handed_over} prompts");
 }
