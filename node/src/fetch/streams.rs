@@ -217,8 +217,12 @@ impl Fetcher {
     async fn bring(&self, plan: &Plan<'_>, mut share: Vec<usize>, mut holders: Vec<PeerHolder>) -> bool {
         let remote = plan.remote;
         let landing = plan.landing;
+        // A peer that was left for another one. If that has failed too meanwhile, this node's own link may be the cause,
+        // and the peer gets as much time as if it were the only holder.
+        let mut left = None;
         while landing.goes_on()
-            && let Some(holder) = remote.peers.best(&mut holders, &share)
+            && !share.is_empty()
+            && let Some(holder) = remote.peers.best(&mut holders, &share).or_else(|| left.take())
         {
             // `best` does not return peers that just failed.
             let replaceable = remote.peers.best(&mut holders.clone(), &share).is_some();
@@ -230,6 +234,7 @@ impl Fetcher {
             // A block that landed and is gone again was cleared in the meantime, and must not be fetched again.
             let missing = absent(landing.arena, &blocks, |at| !landed.contains(&blocks[at]));
             share = missing.into_iter().chain(within..share.len()).map(|at| share[at]).collect();
+            left = (replaceable && !remote.peers.allows(&holder.node)).then_some(holder);
         }
         // Loads that wait for one of these need not wait for the rest of the flight.
         for at in &share {

@@ -1,5 +1,6 @@
 //! Tests of fetching over real QUIC on loopback, from peers that are honest, lying, dead or slow.
 
+mod outage;
 mod sources;
 
 use std::net::UdpSocket;
